@@ -9,7 +9,7 @@ import pytest
 
 from anvilmq.admin import Admin
 from anvilmq_common import tokens_file
-from tests.unit.operator_.harness import OperatorHarness, running
+from tests.unit.operator_.harness import OperatorHarness, make_scheduler, running
 
 
 @pytest.fixture(autouse=True)
@@ -45,3 +45,10 @@ async def ready(harness: OperatorHarness) -> OperatorHarness:
     """Provide the harness once its Broker is ready."""
     await harness.broker_ready()
     return harness
+
+
+@pytest.fixture
+async def scheduled(ready):
+    """Provide the harness once the nightly scheduler is applied."""
+    await ready.apply("JobScheduler", make_scheduler())
+    return ready

@@ -32,14 +32,13 @@ async def test_waiting_definitions_post_no_events(harness: OperatorHarness) -> N
     assert harness.api.events() == []
 
 
-async def test_broker_outage_posts_one_event(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.pod_ready(ready=False)
+async def test_broker_outage_posts_one_event(scheduled) -> None:
+    scheduled.pod_ready(ready=False)
     for _ in range(3):
-        await ready.deliver("StatefulSet", "anvilmq")
-        await ready.settle()
-    assert ready.reason("Broker", "default") != "Available"
-    assert involved_kinds(ready, "BrokerUnavailable") == ["Broker"]
+        await scheduled.deliver("StatefulSet", "anvilmq")
+        await scheduled.settle()
+    assert scheduled.reason("Broker", "default") != "Available"
+    assert involved_kinds(scheduled, "BrokerUnavailable") == ["Broker"]
 
 
 async def test_suspending_a_broker_posts_no_warning(ready: OperatorHarness) -> None:

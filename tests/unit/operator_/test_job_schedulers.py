@@ -116,32 +116,29 @@ async def test_a_definition_waits_for_the_broker_and_is_sent_when_it_is_ready(
     )
 
 
-async def test_first_status_write_includes_the_next_schedule_time(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    status = ready.status("JobScheduler", "nightly")
+async def test_first_status_write_includes_the_next_schedule_time(scheduled) -> None:
+    status = scheduled.status("JobScheduler", "nightly")
     assert status["nextScheduleTime"].endswith(("T00:30:00Z", "T01:30:00Z"))
     assert len(status["appliedHash"]) == 64
     assert status["observedGeneration"] == 1
-    assert [call for call in ready.api.writes() if "JobScheduler" in call] == [
+    assert [call for call in scheduled.api.writes() if "JobScheduler" in call] == [
         "PATCH JobScheduler/nightly/status"
     ]
 
 
-async def test_applied_definition_causes_no_requests(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.forget()
-    ready.link.calls.clear()
-    await ready.converge("JobScheduler", "nightly")
-    assert ready.api.calls == []
-    assert ready.link.calls == []
+async def test_applied_definition_causes_no_requests(scheduled) -> None:
+    scheduled.api.forget()
+    scheduled.link.calls.clear()
+    await scheduled.converge("JobScheduler", "nightly")
+    assert scheduled.api.calls == []
+    assert scheduled.link.calls == []
 
 
-async def test_an_edit_is_sent_with_its_generation(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    await ready.apply("JobScheduler", make_scheduler(schedule="0 3 * * *"))
-    stored = await ready.scheduler("nightly")
+async def test_an_edit_is_sent_with_its_generation(scheduled) -> None:
+    await scheduled.apply("JobScheduler", make_scheduler(schedule="0 3 * * *"))
+    stored = await scheduled.scheduler("nightly")
     assert (stored.spec.schedule.cron, stored.owner.generation) == ("0 3 * * *", 2)
-    assert ready.status("JobScheduler", "nightly")["observedGeneration"] == 2
+    assert scheduled.status("JobScheduler", "nightly")["observedGeneration"] == 2
 
 
 async def test_retry_after_a_failed_status_write_is_idempotent(ready: OperatorHarness) -> None:
@@ -190,14 +187,13 @@ async def test_recreated_resource_does_not_inherit_a_rejection(ready: OperatorHa
     assert ready.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_rejection_is_reported_after_a_failed_status_write(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
-    ready.api.fail(500, kind="JobScheduler", method="PATCH", subresource="status")
-    await ready.deliver("JobScheduler", "nightly")
-    assert ready.reason("JobScheduler", "nightly") == "Applied"
-    await ready.settle(within_s=5)
-    assert ready.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
+async def test_rejection_is_reported_after_a_failed_status_write(scheduled) -> None:
+    scheduled.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
+    scheduled.api.fail(500, kind="JobScheduler", method="PATCH", subresource="status")
+    await scheduled.deliver("JobScheduler", "nightly")
+    assert scheduled.reason("JobScheduler", "nightly") == "Applied"
+    await scheduled.settle(within_s=5)
+    assert scheduled.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
 
 
 async def test_rejection_is_restored_after_the_status_is_cleared(ready: OperatorHarness) -> None:
@@ -223,21 +219,20 @@ async def test_unowned_definition_conflicts_until_it_is_adopted(ready: OperatorH
     assert (await ready.scheduler("nightly")).owner.kind == "JobScheduler"
 
 
-async def test_outage_affects_only_unapplied_definitions(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.put("JobScheduler", make_scheduler("hourly", schedule="0 * * * *"))
-    ready.link.is_down = True
-    await ready.converge("JobScheduler", "hourly")
-    assert ready.reason("JobScheduler", "hourly") == "BrokerNotReady"
-    ready.api.forget()
-    ready.link.calls.clear()
-    await ready.reconciler.resync.sync_namespace("shop")
-    assert ready.link.calls == ["ListDefinitions"]
-    assert ready.api.writes() == []
-    assert ready.reason("JobScheduler", "nightly") == "Applied"
-    ready.link.is_down = False
-    await ready.resync()
-    assert ready.reason("JobScheduler", "hourly") == "Applied"
+async def test_outage_affects_only_unapplied_definitions(scheduled) -> None:
+    scheduled.api.put("JobScheduler", make_scheduler("hourly", schedule="0 * * * *"))
+    scheduled.link.is_down = True
+    await scheduled.converge("JobScheduler", "hourly")
+    assert scheduled.reason("JobScheduler", "hourly") == "BrokerNotReady"
+    scheduled.api.forget()
+    scheduled.link.calls.clear()
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    assert scheduled.link.calls == ["ListDefinitions"]
+    assert scheduled.api.writes() == []
+    assert scheduled.reason("JobScheduler", "nightly") == "Applied"
+    scheduled.link.is_down = False
+    await scheduled.resync()
+    assert scheduled.reason("JobScheduler", "hourly") == "Applied"
 
 
 async def test_rejected_token_is_reloaded(ready: OperatorHarness) -> None:
@@ -292,20 +287,18 @@ async def test_paused_resource_is_skipped_until_the_annotation_is_removed(
     assert ready.conditions("JobScheduler", "nightly")["Reconciling"] == "False/Done"
 
 
-async def test_deleting_a_paused_resource_removes_its_definition(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.get("JobScheduler", "nightly")["metadata"]["annotations"] = {
+async def test_deleting_a_paused_resource_removes_its_definition(scheduled) -> None:
+    scheduled.api.get("JobScheduler", "nightly")["metadata"]["annotations"] = {
         "anvilmq.io/reconcile": "paused"
     }
-    await ready.converge("JobScheduler", "nightly")
-    await ready.remove("JobScheduler", "nightly")
-    assert await ready.definitions() == []
+    await scheduled.converge("JobScheduler", "nightly")
+    await scheduled.remove("JobScheduler", "nightly")
+    assert await scheduled.definitions() == []
 
 
-async def test_deleted_scheduler_is_removed_from_the_broker(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    await ready.remove("JobScheduler", "nightly")
-    assert await ready.definitions() == []
+async def test_deleted_scheduler_is_removed_from_the_broker(scheduled) -> None:
+    await scheduled.remove("JobScheduler", "nightly")
+    assert await scheduled.definitions() == []
 
 
 async def test_a_retained_scheduler_stays_in_the_broker_without_an_owner(
@@ -316,19 +309,18 @@ async def test_a_retained_scheduler_stays_in_the_broker_without_an_owner(
     assert not (await ready.scheduler("nightly")).HasField("owner")
 
 
-async def test_deletion_during_an_outage_is_cleaned_up_by_resync(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.link.is_down = True
-    await ready.delete("JobScheduler", "nightly")
+async def test_deletion_during_an_outage_is_cleaned_up_by_resync(scheduled) -> None:
+    scheduled.link.is_down = True
+    await scheduled.delete("JobScheduler", "nightly")
     for _ in range(4):
-        await ready.settle(within_s=20)
-    assert "DeferredToSweep" in ready.api.events()
-    ready.link.is_down = False
-    await ready.reconciler.resync.sync_namespace("shop")
-    assert len(await ready.definitions()) == 1, "orphan cleanup must wait for the first audit"
-    await ready.reconciler.resync.audit()
-    await ready.reconciler.resync.sync_namespace("shop")
-    assert await ready.definitions() == []
+        await scheduled.settle(within_s=20)
+    assert "DeferredToSweep" in scheduled.api.events()
+    scheduled.link.is_down = False
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    assert len(await scheduled.definitions()) == 1, "orphan cleanup must wait for the first audit"
+    await scheduled.reconciler.resync.audit()
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    assert await scheduled.definitions() == []
 
 
 async def test_cleanup_includes_earlier_releases_but_skips_live_resources(
@@ -349,15 +341,14 @@ async def test_cleanup_includes_earlier_releases_but_skips_live_resources(
     assert {item.name for item in await ready.definitions()} == {"unseen"}
 
 
-async def test_resync_restores_a_missing_definition(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
+async def test_resync_restores_a_missing_definition(scheduled) -> None:
     owner = definitions.owner(
-        model.resource("JobScheduler", ready.api.get("JobScheduler", "nightly")), MANAGER
+        model.resource("JobScheduler", scheduled.api.get("JobScheduler", "nightly")), MANAGER
     )
     request = scheduler_service_pb2.DeleteSchedulerRequest(name="nightly", owner=owner)
-    await Admin(ready.link._loopback).delete_scheduler(request)
-    await ready.resync()
-    assert [item.name for item in await ready.definitions()] == ["nightly"]
+    await Admin(scheduled.link._loopback).delete_scheduler(request)
+    await scheduled.resync()
+    assert [item.name for item in await scheduled.definitions()] == ["nightly"]
 
 
 async def test_resync_without_changes_causes_no_writes(ready: OperatorHarness) -> None:
@@ -372,45 +363,41 @@ async def test_resync_without_changes_causes_no_writes(ready: OperatorHarness) -
     assert [call for call in ready.api.calls if call.kind == "JobScheduler" and call.name] == []
 
 
-async def test_resync_updates_schedule_times(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    listed = (await ready.definitions())[0]
+async def test_resync_updates_schedule_times(scheduled) -> None:
+    listed = (await scheduled.definitions())[0]
     listed.last_tick_at_ms, listed.last_job_id = 1_800_000_000_000, "job-7"
-    ready.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(
+    scheduled.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(
         definitions=[listed]
     )
-    ready.api.forget()
-    await ready.reconciler.resync.sync_namespace("shop")
-    await ready.settle(within_s=1)
-    status = ready.status("JobScheduler", "nightly")
+    scheduled.api.forget()
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    await scheduled.settle(within_s=1)
+    status = scheduled.status("JobScheduler", "nightly")
     assert (status["lastScheduleTime"], status["lastJobId"]) == ("2027-01-15T08:00:00Z", "job-7")
-    assert ready.api.writes() == ["PATCH JobScheduler/nightly/status"]
+    assert scheduled.api.writes() == ["PATCH JobScheduler/nightly/status"]
     assert times_of(Stored("", "", 1_800_000_000_000))[0] == "2027-01-15T08:00:00Z"
 
 
-async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(
-    ready: OperatorHarness,
-) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    listed = (await ready.definitions())[0]
+async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(scheduled) -> None:
+    listed = (await scheduled.definitions())[0]
     listed.problem_reason, listed.problem_message = (
         "TIME_ZONE_UNKNOWN",
         "there is no zone Europe/Berlin",
     )
-    ready.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(
+    scheduled.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(
         definitions=[listed]
     )
-    await ready.reconciler.resync.sync_namespace("shop")
-    await ready.settle(within_s=1)
-    assert ready.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
-    ready.api.forget()
-    await ready.reconciler.resync.sync_namespace("shop")
-    await ready.settle(within_s=1)
-    assert ready.api.writes() == []
-    del ready.link.responses["ListDefinitions"]
-    await ready.reconciler.resync.sync_namespace("shop")
-    await ready.settle(within_s=1)
-    assert ready.reason("JobScheduler", "nightly") == "Applied"
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    await scheduled.settle(within_s=1)
+    assert scheduled.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
+    scheduled.api.forget()
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    await scheduled.settle(within_s=1)
+    assert scheduled.api.writes() == []
+    del scheduled.link.responses["ListDefinitions"]
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    await scheduled.settle(within_s=1)
+    assert scheduled.reason("JobScheduler", "nightly") == "Applied"
 
 
 async def test_unsupported_broker_is_reported_without_an_upsert(harness: OperatorHarness) -> None:

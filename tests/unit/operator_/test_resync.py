@@ -15,19 +15,18 @@ from tests.unit.operator_.harness import OperatorHarness, make_scheduler, runnin
 KEY = model.Key("JobScheduler", "shop", "nightly")
 
 
-async def test_audit_finds_an_edit_that_the_watch_missed(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.put("JobScheduler", make_scheduler(schedule="0 9 * * *"))
-    await ready.reconciler.resync.audit()
-    assert ready.reconciler.resync.dead_watches == 0, "the event may be on its scenario"
-    ready.clock.advance(61_000)
-    await ready.reconciler.resync.audit()
-    assert ready.reconciler.resync.dead_watches == 1
-    await ready.settle()
-    assert (await ready.scheduler("nightly")).spec.schedule.cron == "0 9 * * *"
-    ready.clock.advance(61_000)
-    await ready.reconciler.resync.audit()
-    assert ready.reconciler.resync.dead_watches == 1
+async def test_audit_finds_an_edit_that_the_watch_missed(scheduled) -> None:
+    scheduled.api.put("JobScheduler", make_scheduler(schedule="0 9 * * *"))
+    await scheduled.reconciler.resync.audit()
+    assert scheduled.reconciler.resync.dead_watches == 0, "the event may be on its scenario"
+    scheduled.clock.advance(61_000)
+    await scheduled.reconciler.resync.audit()
+    assert scheduled.reconciler.resync.dead_watches == 1
+    await scheduled.settle()
+    assert (await scheduled.scheduler("nightly")).spec.schedule.cron == "0 9 * * *"
+    scheduled.clock.advance(61_000)
+    await scheduled.reconciler.resync.audit()
+    assert scheduled.reconciler.resync.dead_watches == 1
 
 
 async def test_dead_watch_is_counted_once_per_audit(ready: OperatorHarness) -> None:
@@ -41,13 +40,12 @@ async def test_dead_watch_is_counted_once_per_audit(ready: OperatorHarness) -> N
     assert ready.reconciler.resync.dead_watches == 1
 
 
-async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
+async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(scheduled) -> None:
     for hour in range(5):
-        ready.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
-        await ready.reconciler.resync.audit()
-        ready.clock.advance(61_000)
-    assert ready.reconciler.resync.dead_watches == 0
+        scheduled.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
+        await scheduled.reconciler.resync.audit()
+        scheduled.clock.advance(61_000)
+    assert scheduled.reconciler.resync.dead_watches == 0
 
 
 async def test_waiting_definition_that_changes_during_resync_is_sent(
@@ -68,22 +66,20 @@ async def test_waiting_definition_that_changes_during_resync_is_sent(
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_missed_deletion_is_detected_and_cleaned_up(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.drop("JobScheduler", "nightly")
-    await ready.reconciler.resync.audit()
-    await ready.settle()
-    assert KEY not in ready.ctx.registry.entries
-    await ready.reconciler.resync.sync_namespace("shop")
-    assert await ready.definitions() == []
+async def test_missed_deletion_is_detected_and_cleaned_up(scheduled) -> None:
+    scheduled.api.drop("JobScheduler", "nightly")
+    await scheduled.reconciler.resync.audit()
+    await scheduled.settle()
+    assert KEY not in scheduled.ctx.registry.entries
+    await scheduled.reconciler.resync.sync_namespace("shop")
+    assert await scheduled.definitions() == []
 
 
-async def test_broker_is_recreated_after_a_missed_deletion(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.drop("Broker", "default")
-    await ready.resync()
-    await ready.settle(within_s=5)
-    assert ("Broker", "shop", "default") in ready.api.objects
+async def test_broker_is_recreated_after_a_missed_deletion(scheduled) -> None:
+    scheduled.api.drop("Broker", "default")
+    await scheduled.resync()
+    await scheduled.settle(within_s=5)
+    assert ("Broker", "shop", "default") in scheduled.api.objects
 
 
 async def test_audit_removes_an_overdue_finalizer(harness: OperatorHarness) -> None:
@@ -136,12 +132,13 @@ async def test_namespaced_installation_lists_only_its_namespaces(tmp_path: Path)
         assert harness.ctx.registry.is_listed
 
 
-async def test_recreated_resource_takes_over_the_definition(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    old = ready.api.drop("JobScheduler", "nightly")["metadata"]["uid"]
-    await ready.apply("JobScheduler", make_scheduler())
-    (stored,) = await ready.definitions()
-    assert stored.owner.uid == ready.api.get("JobScheduler", "nightly")["metadata"]["uid"] != old
+async def test_recreated_resource_takes_over_the_definition(scheduled) -> None:
+    old = scheduled.api.drop("JobScheduler", "nightly")["metadata"]["uid"]
+    await scheduled.apply("JobScheduler", make_scheduler())
+    (stored,) = await scheduled.definitions()
+    assert (
+        stored.owner.uid == scheduled.api.get("JobScheduler", "nightly")["metadata"]["uid"] != old
+    )
 
 
 async def test_broker_lane_is_available_when_the_bulk_lane_is_full(
@@ -155,15 +152,14 @@ async def test_broker_lane_is_available_when_the_bulk_lane_is_full(
         await asyncio.wait_for(harness.ctx.kube.find("Namespace", "", "shop"), 0.05)
 
 
-async def test_audit_and_resync_run_when_the_bulk_lane_is_full(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.drop("JobScheduler", "nightly")
-    ready.ctx.registry.forget(KEY)
-    await ready.ctx.brokers.forget("shop")
-    await asyncio.gather(*(ready.ctx.kube._lanes["bulk"].acquire() for _ in range(10)))
-    await asyncio.wait_for(ready.reconciler.resync.audit(), TIMEOUT_S)
-    await asyncio.wait_for(ready.reconciler.resync.sync_namespace("shop"), TIMEOUT_S)
-    assert await ready.definitions() == []
+async def test_audit_and_resync_run_when_the_bulk_lane_is_full(scheduled) -> None:
+    scheduled.api.drop("JobScheduler", "nightly")
+    scheduled.ctx.registry.forget(KEY)
+    await scheduled.ctx.brokers.forget("shop")
+    await asyncio.gather(*(scheduled.ctx.kube._lanes["bulk"].acquire() for _ in range(10)))
+    await asyncio.wait_for(scheduled.reconciler.resync.audit(), TIMEOUT_S)
+    await asyncio.wait_for(scheduled.reconciler.resync.sync_namespace("shop"), TIMEOUT_S)
+    assert await scheduled.definitions() == []
 
 
 # ---------------------------------------------------------------------------------------- the queue

@@ -41,6 +41,13 @@ def hourly(schedules):
     return Hourly(schedules)
 
 
+@pytest.fixture
+def behind(hourly):
+    """Provide the hourly schedule after it has missed four hours."""
+    miss_four_hours(hourly)
+    return hourly
+
+
 @exclusive
 def test_runs_of_two_thirds_of_the_interval_lose_no_tick(hourly, options):
     hourly.define(starting_deadline_ms=MINUTE, **options)
@@ -300,27 +307,24 @@ def test_tick_keeps_waiting_after_the_tick_of_the_outage_has_been_missed(hourly,
     assert hourly.completed == [1, 3]
 
 
-def test_ticks_of_an_outage_run_in_turn_and_later_ones_follow(hourly, schedules):
-    miss_four_hours(hourly)
-    hourly.work(1, minutes_per_run=40)
+def test_ticks_of_an_outage_run_in_turn_and_later_ones_follow(behind, schedules):
+    behind.work(1, minutes_per_run=40)
     schedules.down(0)
-    hourly.work(8, minutes_per_run=40)
-    assert hourly.completed == list(range(1, 13))
-    assert hourly.delay_ms == 0
+    behind.work(8, minutes_per_run=40)
+    assert behind.completed == list(range(1, 13))
+    assert behind.delay_ms == 0
 
 
-def test_slow_runs_skip_no_tick_of_an_outage_and_then_catch_up(hourly):
-    miss_four_hours(hourly)
-    hourly.work(30, minutes_per_run=90)
-    assert hourly.completed[:6] == [1, 2, 3, 4, 6, 8]
-    assert hourly.delay_ms == 0
+def test_slow_runs_skip_no_tick_of_an_outage_and_then_catch_up(behind):
+    behind.work(30, minutes_per_run=90)
+    assert behind.completed[:6] == [1, 2, 3, 4, 6, 8]
+    assert behind.delay_ms == 0
 
 
-def test_catching_up_continues_after_a_failure(hourly):
-    miss_four_hours(hourly)
-    hourly.fail_next()
-    hourly.work(1)
-    assert hourly.completed == [2, 3, 4, 5]
+def test_catching_up_continues_after_a_failure(behind):
+    behind.fail_next()
+    behind.work(1)
+    assert behind.completed == [2, 3, 4, 5]
 
 
 @pytest.mark.parametrize(
@@ -348,14 +352,13 @@ def test_tick_of_an_outage_misses_its_deadline_while_it_waits(hourly, schedules)
     assert hourly.ticks(Outcome.MISSED) == [2]
 
 
-def test_suspension_skips_the_waiting_ticks(hourly, schedules):
-    miss_four_hours(hourly)
+def test_suspension_skips_the_waiting_ticks(behind, schedules):
     schedules.send(SuspendScheduler("s", True))
-    hourly.work(0.5)
+    behind.work(0.5)
     schedules.send(SuspendScheduler("s", False))
-    hourly.work(0.5)
-    assert hourly.completed == [1, 5]
-    assert hourly.ticks(Outcome.SKIPPED) == [2, 3, 4]
+    behind.work(0.5)
+    assert behind.completed == [1, 5]
+    assert behind.ticks(Outcome.SKIPPED) == [2, 3, 4]
 
 
 @pytest.mark.parametrize(
@@ -368,12 +371,11 @@ def test_suspension_skips_the_waiting_ticks(hourly, schedules):
         ({"every_ms": 3 * HOUR}, [1, 4], [2, 3]),
     ],
 )
-def test_edit_keeps_the_waiting_ticks_that_it_allows(hourly, edit, completed, skipped):
-    miss_four_hours(hourly)
-    hourly.define(**ALL, **edit)
-    hourly.work(4 / 6)
-    assert hourly.completed == completed
-    assert hourly.ticks(Outcome.SKIPPED) == skipped
+def test_edit_keeps_the_waiting_ticks_that_it_allows(behind, edit, completed, skipped):
+    behind.define(**ALL, **edit)
+    behind.work(4 / 6)
+    assert behind.completed == completed
+    assert behind.ticks(Outcome.SKIPPED) == skipped
 
 
 def test_edit_keeps_a_shared_tick_without_firing_the_other_past_ones(hourly, schedules):
@@ -384,44 +386,39 @@ def test_edit_keeps_a_shared_tick_without_firing_the_other_past_ones(hourly, sch
     assert schedules.ticks() == [START_MS + HOUR, START_MS + 2 * HOUR]
 
 
-def test_delayed_run_in_an_old_queue_is_replaced_after_its_interval(hourly):
-    miss_four_hours(hourly)
-    hourly.define("new", **ALL)
-    hourly.work(1.5)
-    assert hourly.completed == [2, 3, 4]
+def test_delayed_run_in_an_old_queue_is_replaced_after_its_interval(behind):
+    behind.define("new", **ALL)
+    behind.work(1.5)
+    assert behind.completed == [2, 3, 4]
 
 
-def test_waiting_tick_that_a_backfill_completes_does_not_run_again(hourly, schedules, store):
-    miss_four_hours(hourly)
+def test_waiting_tick_that_a_backfill_completes_does_not_run_again(behind, schedules, store):
     schedules.send(TriggerScheduler("s", tick_at_ms=START_MS + 3 * HOUR))
     for delivery in store.claim(10, "old"):
         store.settle(complete(delivery))
-    hourly.work(4 / 6)
-    assert hourly.completed == [2, 4]
+    behind.work(4 / 6)
+    assert behind.completed == [2, 4]
 
 
-def test_waiting_tick_does_not_start_beside_its_unfinished_backfill(hourly, schedules, store):
-    miss_four_hours(hourly)
+def test_waiting_tick_does_not_start_beside_its_unfinished_backfill(behind, schedules, store):
     schedules.send(TriggerScheduler("s", tick_at_ms=START_MS + 2 * HOUR))
     [regular, backfill] = store.claim(10, "old")
     store.settle(complete(regular))
     schedules.after(MINUTE, MINUTE)
     store.settle(complete(backfill))
-    hourly.work(4 / 6)
-    assert hourly.completed == [3, 4]
+    behind.work(4 / 6)
+    assert behind.completed == [3, 4]
 
 
-def test_restore_forgets_the_waiting_ticks_because_they_may_have_run(hourly, store):
-    miss_four_hours(hourly)
+def test_restore_forgets_the_waiting_ticks_because_they_may_have_run(behind, store):
     opening = store.reopen()
     store.store.finish_restore(opening, store.now_ms)
-    hourly.work(1)
-    assert hourly.completed == [1, 5]
-    assert hourly.ticks(Outcome.UNKNOWN) == [2, 3, 4]
+    behind.work(1)
+    assert behind.completed == [1, 5]
+    assert behind.ticks(Outcome.UNKNOWN) == [2, 3, 4]
 
 
-def test_history_lists_and_counts_each_waiting_tick(hourly, store):
-    miss_four_hours(hourly)
+def test_history_lists_and_counts_each_waiting_tick(behind, store):
     page = store.query(ListTicks("s", day_count=1))
     assert [hour_of(tick.at_ms) for tick in page.ticks] == [4, 3, 2, 1]
     assert "earlier run" in page.ticks[0].message
@@ -622,36 +619,32 @@ def test_trigger_with_nothing_waiting_still_costs_the_tick_that_it_overlaps(hour
 
 
 @pytest.mark.parametrize("minute", [5, 30])
-def test_new_minute_leaves_the_waiting_ticks_to_a_repair(hourly, schedules, minute):
-    miss_four_hours(hourly)
+def test_new_minute_leaves_the_waiting_ticks_to_a_repair(behind, schedules, minute):
     job = schedules.get().spec.job
     edited = schedules.upsert(job=job, every_ms=HOUR, offset_ms=minute * MINUTE, **ALL)
     assert "skips 3 waiting ticks" in edited.warnings[0]
-    hourly.work(7 / 6)
-    assert hourly.ticks(Outcome.SKIPPED) == [2, 3, 4]
-    hourly.repair(include=(Inclusion.SKIPPED,))
-    hourly.work(1)
-    assert hourly.progress.completed == 3
-    assert hourly.ticks(Outcome.SKIPPED) == []
+    behind.work(7 / 6)
+    assert behind.ticks(Outcome.SKIPPED) == [2, 3, 4]
+    behind.repair(include=(Inclusion.SKIPPED,))
+    behind.work(1)
+    assert behind.progress.completed == 3
+    assert behind.ticks(Outcome.SKIPPED) == []
 
 
-def test_suspension_says_how_many_ticks_it_skips(hourly, schedules):
-    miss_four_hours(hourly)
+def test_suspension_says_how_many_ticks_it_skips(behind, schedules):
     [warning] = schedules.send(SuspendScheduler("s", True)).warnings
     assert warning.startswith("Suspending s skips 3 waiting ticks.")
     assert schedules.get().health.undone.needs_attention
     assert schedules.send(SuspendScheduler("s", False)).warnings == ()
 
 
-def test_dry_run_of_an_edit_names_the_ticks_that_it_would_skip(hourly, schedules):
-    miss_four_hours(hourly)
+def test_dry_run_of_an_edit_names_the_ticks_that_it_would_skip(behind, schedules):
     warning, _ = schedules.upsert(every_ms=3 * HOUR, dry_run=True, **ALL).warnings
     assert "skips 2 waiting ticks" in warning
-    assert hourly.ticks(Outcome.SKIPPED) == []
+    assert behind.ticks(Outcome.SKIPPED) == []
 
 
-def test_scheduler_reports_its_oldest_waiting_tick_as_the_next(hourly, schedules):
-    miss_four_hours(hourly)
+def test_scheduler_reports_its_oldest_waiting_tick_as_the_next(behind, schedules):
     assert schedules.get().next_tick_at_ms == START_MS + 2 * HOUR
 
 
@@ -704,8 +697,7 @@ def test_tick_that_waited_for_its_backfill_does_not_replace_a_newer_run(hourly, 
     assert hourly.ticks(Outcome.FAILED) == [2]
 
 
-def test_advice_of_a_suspension_selects_only_the_ticks_that_were_waiting(hourly, schedules):
-    miss_four_hours(hourly)
+def test_advice_of_a_suspension_selects_only_the_ticks_that_were_waiting(behind, schedules):
     [warning] = schedules.send(SuspendScheduler("s", True)).warnings
     times = re.search(r"--from (\S+) --to (\S+) ", warning).groups()
     from_ms, to_ms = (round(datetime.fromisoformat(time).timestamp() * 1_000) for time in times)

@@ -210,22 +210,20 @@ async def test_resumed_broker_receives_pending_definitions(ready: OperatorHarnes
     assert ready.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_deleted_broker_is_recreated_while_definitions_exist(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    await ready.remove("Broker", "default")
-    await ready.settle(within_s=5)
-    assert ready.api.get("Broker", "default")["metadata"]["labels"] == {
+async def test_deleted_broker_is_recreated_while_definitions_exist(scheduled) -> None:
+    await scheduled.remove("Broker", "default")
+    await scheduled.settle(within_s=5)
+    assert scheduled.api.get("Broker", "default")["metadata"]["labels"] == {
         "anvilmq.io/implicit": "true"
     }
-    assert ready.reason("JobScheduler", "nightly") == "Applied"
+    assert scheduled.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_broker_is_not_recreated_in_a_terminating_namespace(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler())
-    ready.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
-    await ready.remove("Broker", "default")
-    await ready.settle(within_s=5)
-    assert ("Broker", "shop", "default") not in ready.api.objects
+async def test_broker_is_not_recreated_in_a_terminating_namespace(scheduled) -> None:
+    scheduled.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
+    await scheduled.remove("Broker", "default")
+    await scheduled.settle(within_s=5)
+    assert ("Broker", "shop", "default") not in scheduled.api.objects
 
 
 async def test_paused_broker_is_not_reconciled(harness: OperatorHarness) -> None:

@@ -113,23 +113,22 @@ async def test_new_operator_restarts_no_broker_for_unchanged_defaults(fleet, spe
     assert "upgrade" not in fleet.status("alpha")
 
 
-async def test_bad_default_harms_one_broker_and_its_revert_restarts_no_other(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.create("pinned", image="registry.test/mine:1")
-    await install(fleet, MISSPELLED)
-    await fail_turn(fleet, "alpha")
-    assert misplaced(fleet) == ["alpha"]
-    assert [fleet.reason(name) for name in fleet.namespaces] == [
+async def test_bad_default_harms_one_broker_and_its_revert_restarts_no_other(pair):
+    await pair.create("pinned", image="registry.test/mine:1")
+    await install(pair, MISSPELLED)
+    await fail_turn(pair, "alpha")
+    assert misplaced(pair) == ["alpha"]
+    assert [pair.reason(name) for name in pair.namespaces] == [
         "UpgradeFailed",
         "UpgradeStopped",
         "UpgradeStopped",
     ]
 
-    await install(fleet, {})
-    await fleet.roll_out("alpha")
-    assert misplaced(fleet) == []
-    assert [fleet.reason(name) for name in fleet.namespaces] == ["Current", "Current", "Pinned"]
-    assert [fleet.workload(name)["metadata"]["generation"] for name in fleet.namespaces] == [
+    await install(pair, {})
+    await pair.roll_out("alpha")
+    assert misplaced(pair) == []
+    assert [pair.reason(name) for name in pair.namespaces] == ["Current", "Current", "Pinned"]
+    assert [pair.workload(name)["metadata"]["generation"] for name in pair.namespaces] == [
         3,
         1,
         1,
@@ -158,47 +157,42 @@ async def test_success_proves_only_the_changes_that_the_broker_got(fleet):
     assert misplaced(fleet) == ["gamma"]
 
 
-async def test_unrelated_change_does_not_lift_the_stop(fleet):
-    await fleet.create("alpha", "beta")
-    await install(fleet, MISSPELLED)
-    await fail_turn(fleet, "alpha")
-    await install(fleet, MISSPELLED | {"networkPolicy": {"enabled": True}})
-    assert fleet.reason("beta") == "UpgradeStopped"
-    assert ("NetworkPolicy", "beta", n.NAME) in fleet.api.objects
+async def test_unrelated_change_does_not_lift_the_stop(pair):
+    await install(pair, MISSPELLED)
+    await fail_turn(pair, "alpha")
+    await install(pair, MISSPELLED | {"networkPolicy": {"enabled": True}})
+    assert pair.reason("beta") == "UpgradeStopped"
+    assert ("NetworkPolicy", "beta", n.NAME) in pair.api.objects
 
 
-async def test_waiting_broker_gets_its_own_edits_without_the_new_defaults(fleet):
-    await fleet.create("alpha", "beta")
-    await install(fleet, MISSPELLED)
-    await fleet.edit("beta", image=NEW, podTemplate={"priorityClassName": "high"})
-    assert fleet.image("beta") == NEW
-    assert template(fleet, "beta")["spec"]["priorityClassName"] == "high"
-    assert misplaced(fleet) == ["alpha"]
+async def test_waiting_broker_gets_its_own_edits_without_the_new_defaults(pair):
+    await install(pair, MISSPELLED)
+    await pair.edit("beta", image=NEW, podTemplate={"priorityClassName": "high"})
+    assert pair.image("beta") == NEW
+    assert template(pair, "beta")["spec"]["priorityClassName"] == "high"
+    assert misplaced(pair) == ["alpha"]
 
 
-async def test_waiting_broker_keeps_its_defaults_without_its_statefulset(fleet):
-    await fleet.create("alpha", "beta")
-    await install(fleet, MISSPELLED)
-    fleet.api.drop("StatefulSet", n.NAME, "beta")
-    await fleet.restart()
-    assert misplaced(fleet) == ["alpha"]
+async def test_waiting_broker_keeps_its_defaults_without_its_statefulset(pair):
+    await install(pair, MISSPELLED)
+    pair.api.drop("StatefulSet", n.NAME, "beta")
+    await pair.restart()
+    assert misplaced(pair) == ["alpha"]
 
 
-async def test_limit_of_zero_changes_every_broker_at_once(fleet):
-    await fleet.create("alpha", "beta")
-    await install(fleet, MISSPELLED, max_concurrent_upgrades=0)
-    assert misplaced(fleet) == ["alpha", "beta"]
+async def test_limit_of_zero_changes_every_broker_at_once(pair):
+    await install(pair, MISSPELLED, max_concurrent_upgrades=0)
+    assert misplaced(pair) == ["alpha", "beta"]
 
 
-async def test_new_broker_avoids_the_changes_that_have_failed(fleet):
-    await fleet.create("alpha", "beta")
-    await install(fleet, MISSPELLED, BAD)
-    await fail_turn(fleet, "alpha")
-    await fleet.create("gamma")
-    await fleet.restart()
-    assert fleet.image("gamma") == OLD
-    assert misplaced(fleet) == ["alpha"]
-    assert fleet.reason("gamma") == "UpgradeStopped"
+async def test_new_broker_avoids_the_changes_that_have_failed(pair):
+    await install(pair, MISSPELLED, BAD)
+    await fail_turn(pair, "alpha")
+    await pair.create("gamma")
+    await pair.restart()
+    assert pair.image("gamma") == OLD
+    assert misplaced(pair) == ["alpha"]
+    assert pair.reason("gamma") == "UpgradeStopped"
 
 
 async def test_new_broker_does_not_get_an_image_that_another_namespace_chose(fleet):

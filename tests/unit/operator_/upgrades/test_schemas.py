@@ -86,21 +86,20 @@ async def test_pin_overrides_the_protection(fleet):
     assert fleet.image("alpha") == OLD
 
 
-async def test_broker_returns_from_an_unknown_image_that_refuses_its_database(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(OLDEST)
-    await refuse_database(fleet, "alpha")
-    assert fleet.having(OLD) == ["alpha", "beta"]
+async def test_broker_returns_from_an_unknown_image_that_refuses_its_database(pair):
+    await pair.restart(OLDEST)
+    await refuse_database(pair, "alpha")
+    assert pair.having(OLD) == ["alpha", "beta"]
 
-    await fleet.roll_out("alpha")
-    await fleet.restart()
-    assert fleet.having(OLD) == ["alpha", "beta"]
-    assert "has returned to its previous image" in fleet.condition("alpha")["message"]
-    assert fleet.reason("beta") == "UpgradeStopped"
+    await pair.roll_out("alpha")
+    await pair.restart()
+    assert pair.having(OLD) == ["alpha", "beta"]
+    assert "has returned to its previous image" in pair.condition("alpha")["message"]
+    assert pair.reason("beta") == "UpgradeStopped"
 
-    await fleet.restart(NEW)
-    assert fleet.having(NEW) == ["alpha"]
-    assert "refusedImage" not in fleet.status("alpha")
+    await pair.restart(NEW)
+    assert pair.having(NEW) == ["alpha"]
+    assert "refusedImage" not in pair.status("alpha")
 
 
 async def test_downgrade_error_of_an_outdated_pod_does_not_rule_out_the_default_image(fleet):
@@ -110,14 +109,13 @@ async def test_downgrade_error_of_an_outdated_pod_does_not_rule_out_the_default_
     assert fleet.image("alpha") == NEW
 
 
-async def test_spared_broker_gets_the_default_image_once_its_tag_has_moved_on(fleet, monkeypatch):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(NEW)
-    await fleet.roll_out("alpha")
-    await fleet.restart(OLD)
-    await fleet.roll_out("beta")
-    assert fleet.reason("alpha") == "DatabaseTooNew"
+async def test_spared_broker_gets_the_default_image_once_its_tag_has_moved_on(pair, monkeypatch):
+    await pair.restart(NEW)
+    await pair.roll_out("alpha")
+    await pair.restart(OLD)
+    await pair.roll_out("beta")
+    assert pair.reason("alpha") == "DatabaseTooNew"
 
     monkeypatch.setitem(SCHEMAS, OLD, 8)
-    await fleet.roll_out("beta")
-    assert fleet.image("alpha") == OLD
+    await pair.roll_out("beta")
+    assert pair.image("alpha") == OLD

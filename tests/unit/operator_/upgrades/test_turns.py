@@ -64,65 +64,61 @@ async def test_failed_first_turn_stops_the_upgrade_until_the_image_changes(fleet
     assert fleet.having(NEW) == ["beta", "gamma"]
 
 
-async def test_previous_image_replaces_a_crashing_pod_and_restarts_no_other(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(BAD)
+async def test_previous_image_replaces_a_crashing_pod_and_restarts_no_other(pair):
+    await pair.restart(BAD)
     labels = {"controller-revision-hash": "crashing"}
-    fleet.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": labels}}, "alpha")
-    await fleet.roll_out("alpha", updateRevision="crashing")
+    pair.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": labels}}, "alpha")
+    await pair.roll_out("alpha", updateRevision="crashing")
 
-    await fleet.restart(OLD)
-    await fleet.roll_out("alpha", readyReplicas=0)
-    assert ("Pod", "alpha", "anvilmq-0") not in fleet.api.objects
-    assert (fleet.having(OLD), fleet.workload("beta")["metadata"]["generation"]) == (
+    await pair.restart(OLD)
+    await pair.roll_out("alpha", readyReplicas=0)
+    assert ("Pod", "alpha", "anvilmq-0") not in pair.api.objects
+    assert (pair.having(OLD), pair.workload("beta")["metadata"]["generation"]) == (
         ["alpha", "beta"],
         1,
     )
 
 
-async def test_undoing_the_first_upgrade_does_not_expose_the_next_broker(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(BAD)
-    await fleet.edit("alpha", suspend=True, image=OLD)
-    await fleet.restart()
-    assert (fleet.having(BAD), fleet.reason("beta")) == ([], "UpgradeStopped")
+async def test_undoing_the_first_upgrade_does_not_expose_the_next_broker(pair):
+    await pair.restart(BAD)
+    await pair.edit("alpha", suspend=True, image=OLD)
+    await pair.restart()
+    assert (pair.having(BAD), pair.reason("beta")) == ([], "UpgradeStopped")
 
 
-async def test_broker_whose_volume_was_replaced_does_not_prove_the_image(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(NEW)
-    await fleet.roll_out("alpha", readyReplicas=0)
-    await fleet.let_time_run_out("alpha")
+async def test_broker_whose_volume_was_replaced_does_not_prove_the_image(pair):
+    await pair.restart(NEW)
+    await pair.roll_out("alpha", readyReplicas=0)
+    await pair.let_time_run_out("alpha")
     metadata = {
         "name": CLAIM,
-        "creationTimestamp": conditions.rfc3339(fleet.harness.clock.wall_ms()),
+        "creationTimestamp": conditions.rfc3339(pair.harness.clock.wall_ms()),
     }
     spec = {"resources": {"requests": {"storage": "1Gi"}}}
-    fleet.api.put("PersistentVolumeClaim", {"metadata": metadata, "spec": spec}, "alpha")
-    await fleet.edit("alpha", image=NEW)
-    await fleet.roll_out("alpha")
-    assert (fleet.image("beta"), fleet.reason("beta")) == (OLD, "UpgradeStopped")
-    assert "its volume was replaced" in fleet.condition("alpha")["message"]
+    pair.api.put("PersistentVolumeClaim", {"metadata": metadata, "spec": spec}, "alpha")
+    await pair.edit("alpha", image=NEW)
+    await pair.roll_out("alpha")
+    assert (pair.image("beta"), pair.reason("beta")) == (OLD, "UpgradeStopped")
+    assert "its volume was replaced" in pair.condition("alpha")["message"]
 
-    await fleet.edit("beta", image=OLD)
-    assert fleet.reason("alpha") == "Pinned"
+    await pair.edit("beta", image=OLD)
+    assert pair.reason("alpha") == "Pinned"
 
 
-async def test_broker_that_was_restored_does_not_prove_the_image(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(NEW)
-    await fleet.roll_out("alpha", readyReplicas=0)
-    await fleet.let_time_run_out("alpha")
-    now = conditions.rfc3339(fleet.harness.clock.wall_ms())
-    fleet.status("alpha")["restore"] = {
+async def test_broker_that_was_restored_does_not_prove_the_image(pair):
+    await pair.restart(NEW)
+    await pair.roll_out("alpha", readyReplicas=0)
+    await pair.let_time_run_out("alpha")
+    now = conditions.rfc3339(pair.harness.clock.wall_ms())
+    pair.status("alpha")["restore"] = {
         "id": "1",
         "backup": "a.db",
         "image": NEW,
         "phase": "Completed",
         "time": now,
     }
-    await fleet.roll_out("alpha")
-    assert fleet.reason("beta") == "UpgradeStopped"
+    await pair.roll_out("alpha")
+    assert pair.reason("beta") == "UpgradeStopped"
 
 
 async def test_failure_causes_one_notice(fleet):
@@ -151,26 +147,24 @@ async def test_failure_causes_one_notice(fleet):
     )
 
 
-async def test_waiting_broker_receives_edits_and_a_new_broker_gets_the_new_image(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(NEW)
-    await fleet.edit("beta", durability="Relaxed")
-    assert "relaxed" in json.dumps(fleet.workload("beta"))
-    await fleet.create("gamma")
-    assert fleet.having(NEW) == ["alpha", "gamma"]
+async def test_waiting_broker_receives_edits_and_a_new_broker_gets_the_new_image(pair):
+    await pair.restart(NEW)
+    await pair.edit("beta", durability="Relaxed")
+    assert "relaxed" in json.dumps(pair.workload("beta"))
+    await pair.create("gamma")
+    assert pair.having(NEW) == ["alpha", "gamma"]
 
-    await fleet.edit("beta", image="registry.test/mine:1")
-    assert (fleet.image("beta"), fleet.reason("beta")) == ("registry.test/mine:1", "Pinned")
-    await fleet.edit("beta")
-    assert fleet.image("beta") == NEW
+    await pair.edit("beta", image="registry.test/mine:1")
+    assert (pair.image("beta"), pair.reason("beta")) == ("registry.test/mine:1", "Pinned")
+    await pair.edit("beta")
+    assert pair.image("beta") == NEW
 
 
-async def test_waiting_broker_keeps_its_image_when_its_statefulset_is_recreated(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(NEW)
-    fleet.api.drop("StatefulSet", "anvilmq", "beta")
-    await fleet.reconcile("beta")
-    assert fleet.image("beta") == OLD
+async def test_waiting_broker_keeps_its_image_when_its_statefulset_is_recreated(pair):
+    await pair.restart(NEW)
+    pair.api.drop("StatefulSet", "anvilmq", "beta")
+    await pair.reconcile("beta")
+    assert pair.image("beta") == OLD
 
 
 async def test_image_that_a_webhook_rewrites_is_upgraded_once(fleet):
@@ -214,25 +208,22 @@ async def test_turn_on_postgres_needs_every_replica(fleet):
     assert fleet.having(NEW) == ["alpha", "beta"]
 
 
-async def test_turn_needs_a_response_from_the_broker(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(NEW)
-    fleet.harness.link.is_down = True
-    await fleet.roll_out("alpha")
-    assert fleet.having(NEW) == ["alpha"]
+async def test_turn_needs_a_response_from_the_broker(pair):
+    await pair.restart(NEW)
+    pair.harness.link.is_down = True
+    await pair.roll_out("alpha")
+    assert pair.having(NEW) == ["alpha"]
 
 
-async def test_limit_of_zero_upgrades_every_broker_at_once(fleet):
-    await fleet.create("alpha", "beta")
-    await fleet.restart(NEW, max_concurrent_upgrades=0)
-    assert fleet.having(NEW) == ["alpha", "beta"]
+async def test_limit_of_zero_upgrades_every_broker_at_once(pair):
+    await pair.restart(NEW, max_concurrent_upgrades=0)
+    assert pair.having(NEW) == ["alpha", "beta"]
 
 
-async def test_broker_outside_the_watched_namespaces_is_ignored(fleet):
-    await fleet.create("alpha", "beta")
-    fleet.namespaces.remove("alpha")
-    await fleet.restart(NEW, watch_namespaces=("beta",))
-    assert (fleet.image("alpha"), fleet.image("beta")) == (OLD, NEW)
+async def test_broker_outside_the_watched_namespaces_is_ignored(pair):
+    pair.namespaces.remove("alpha")
+    await pair.restart(NEW, watch_namespaces=("beta",))
+    assert (pair.image("alpha"), pair.image("beta")) == (OLD, NEW)
 
 
 async def test_upgrade_is_paced_with_an_outdated_crd(fleet):

@@ -25,6 +25,13 @@ async def harness(transport) -> AsyncIterator[SessionHarness]:
     await run_until_idle()
 
 
+@pytest.fixture
+async def busy(harness):
+    """Provide the harness once its session has received job a."""
+    await harness.open_with_jobs("a")
+    return harness
+
+
 async def test_credit_is_sent_only_after_the_session_opens(harness: SessionHarness) -> None:
     harness.transport.hold()
     await harness.open()
@@ -89,40 +96,34 @@ async def test_credit_never_exceeds_the_free_slots(harness: SessionHarness) -> N
     assert harness.slots.open_credit == 3
 
 
-async def test_due_renewals_share_a_message(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    await harness.advance(1)
-    await harness.add("b")
-    await harness.advance(9)
-    renewals = [frame.renew for frame in harness.frames if frame.HasField("renew")]
-    assert [harness.tags(renewal.leases) for renewal in renewals] == [["a", "b"]]
+async def test_due_renewals_share_a_message(busy) -> None:
+    await busy.advance(1)
+    await busy.add("b")
+    await busy.advance(9)
+    renewals = [frame.renew for frame in busy.frames if frame.HasField("renew")]
+    assert [busy.tags(renewal.leases) for renewal in renewals] == [["a", "b"]]
 
 
-async def test_settling_lease_is_not_renewed(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    harness.transport.hold()
-    harness.end("a")
-    await harness.advance(25)
-    assert not any(frame.HasField("renew") for frame in harness.frames)
+async def test_settling_lease_is_not_renewed(busy) -> None:
+    busy.transport.hold()
+    busy.end("a")
+    await busy.advance(25)
+    assert not any(frame.HasField("renew") for frame in busy.frames)
 
 
 @rule("1.4")
-async def test_expired_lease_interrupts_without_settling(
-    harness: SessionHarness,
-) -> None:
-    await harness.open_with_jobs("a")
-    harness.transport.hold()
-    await harness.advance(27)
-    assert harness.listener.interrupts == [("a", Cause.LEASE_LOST)]
-    await harness.end_and_send("a")
-    assert harness.settled == []
+async def test_expired_lease_interrupts_without_settling(busy) -> None:
+    busy.transport.hold()
+    await busy.advance(27)
+    assert busy.listener.interrupts == [("a", Cause.LEASE_LOST)]
+    await busy.end_and_send("a")
+    assert busy.settled == []
 
 
-async def test_acknowledged_renewals_keep_the_lease(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    await harness.advance(90)
-    assert harness.listener.interrupts == []
-    assert len(harness.session.leases) == 1
+async def test_acknowledged_renewals_keep_the_lease(busy) -> None:
+    await busy.advance(90)
+    assert busy.listener.interrupts == []
+    assert len(busy.session.leases) == 1
 
 
 async def test_attempt_timeout_is_enforced_locally(harness: SessionHarness) -> None:
@@ -134,12 +135,11 @@ async def test_attempt_timeout_is_enforced_locally(harness: SessionHarness) -> N
 
 
 @rule("1.9")
-async def test_cancelled_job_is_interrupted_and_settled(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    await harness.cancel("a")
-    assert harness.listener.interrupts == [("a", Cause.CANCEL_REQUESTED)]
-    await harness.end_and_send("a", wire.SETTLE_OUTCOME_RELEASE)
-    assert harness.tags(harness.settled) == ["a"]
+async def test_cancelled_job_is_interrupted_and_settled(busy) -> None:
+    await busy.cancel("a")
+    assert busy.listener.interrupts == [("a", Cause.CANCEL_REQUESTED)]
+    await busy.end_and_send("a", wire.SETTLE_OUTCOME_RELEASE)
+    assert busy.tags(busy.settled) == ["a"]
 
 
 @pytest.mark.parametrize(
@@ -153,18 +153,17 @@ async def test_cancelled_job_is_interrupted_and_settled(harness: SessionHarness)
     ],
 )
 async def test_other_interrupts_prevent_settlement(
-    harness: SessionHarness, cause: wire.InterruptCause, expected: Cause
+    busy, cause: wire.InterruptCause, expected: Cause
 ) -> None:
-    await harness.open_with_jobs("a")
-    harness.stream.inject(
+    busy.stream.inject(
         wire.WorkResponse(
-            interrupts=[{"lease_token": harness.listener.attempts["a"].token, "cause": cause}]
+            interrupts=[{"lease_token": busy.listener.attempts["a"].token, "cause": cause}]
         )
     )
     await run_until_idle()
-    assert harness.listener.interrupts == [("a", expected)]
-    await harness.end_and_send("a")
-    assert harness.settled == []
+    assert busy.listener.interrupts == [("a", expected)]
+    await busy.end_and_send("a")
+    assert busy.settled == []
 
 
 @rule("8")
@@ -182,35 +181,30 @@ async def test_unacknowledged_settlements_are_resent_after_reconnect(
     assert [item.jobs for item in harness.frames[1].credits] == [3]
 
 
-async def test_acknowledged_settlement_is_not_resent(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    await harness.end_and_send("a")
-    await harness.reconnect()
-    assert list(harness.frames[0].open.resume) == []
-    assert harness.settled == []
+async def test_acknowledged_settlement_is_not_resent(busy) -> None:
+    await busy.end_and_send("a")
+    await busy.reconnect()
+    assert list(busy.frames[0].open.resume) == []
+    assert busy.settled == []
 
 
-async def test_settlement_applied_before_disconnect_is_not_a_lost_lease(
-    harness: SessionHarness,
-) -> None:
-    await harness.open_with_jobs("a")
-    harness.transport.hold()
-    harness.end("a")
-    await harness.advance(0.1)
-    assert [job.state for job in await harness.jobs()] == [types.JOB_STATE_COMPLETED]
-    await harness.reconnect()
-    assert harness.listener.interrupts == []
-    assert harness.tags(harness.settled) == ["a"]
-    assert harness.session.leases_lost == 0
+async def test_settlement_applied_before_disconnect_is_not_a_lost_lease(busy) -> None:
+    busy.transport.hold()
+    busy.end("a")
+    await busy.advance(0.1)
+    assert [job.state for job in await busy.jobs()] == [types.JOB_STATE_COMPLETED]
+    await busy.reconnect()
+    assert busy.listener.interrupts == []
+    assert busy.tags(busy.settled) == ["a"]
+    assert busy.session.leases_lost == 0
 
 
-async def test_lost_leases_are_reported_on_reconnect(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    harness.transport.hold()
-    await harness.delete("a")
-    await harness.reconnect()
-    assert harness.listener.interrupts == [("a", Cause.LEASE_LOST)]
-    assert harness.session.leases_lost == 1
+async def test_lost_leases_are_reported_on_reconnect(busy) -> None:
+    busy.transport.hold()
+    await busy.delete("a")
+    await busy.reconnect()
+    assert busy.listener.interrupts == [("a", Cause.LEASE_LOST)]
+    assert busy.session.leases_lost == 1
 
 
 async def test_backoff_grows_to_a_limit_and_retries_continue(harness: SessionHarness) -> None:
@@ -325,13 +319,12 @@ async def test_open_timeout_causes_a_reconnect(harness: SessionHarness) -> None:
     assert len(harness.transport.streams) == 2
 
 
-async def test_go_away_opens_a_new_session_at_once(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    harness.stream.inject(wire.WorkResponse(go_away=wire.WorkResponse.GoAway(within_ms=5_000)))
-    await harness.advance(0.1)
-    assert len(harness.transport.streams) == 2
-    assert harness.tags(harness.frames[0].open.resume) == ["a"]
-    assert harness.session.reconnect.reconnects == 0
+async def test_go_away_opens_a_new_session_at_once(busy) -> None:
+    busy.stream.inject(wire.WorkResponse(go_away=wire.WorkResponse.GoAway(within_ms=5_000)))
+    await busy.advance(0.1)
+    assert len(busy.transport.streams) == 2
+    assert busy.tags(busy.frames[0].open.resume) == ["a"]
+    assert busy.session.reconnect.reconnects == 0
 
 
 async def test_drain_request_keeps_the_stream_open(harness: SessionHarness) -> None:
@@ -342,49 +335,45 @@ async def test_drain_request_keeps_the_stream_open(harness: SessionHarness) -> N
     assert len(harness.transport.streams) == 1
 
 
-async def test_rejected_result_is_replaced_by_a_failure(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    await harness.end_and_send("a", size=1_100_000)
-    assert harness.listener.rejections == ["PAYLOAD_TOO_LARGE"]
-    assert [item.outcome for item in harness.settled] == [
+async def test_rejected_result_is_replaced_by_a_failure(busy) -> None:
+    await busy.end_and_send("a", size=1_100_000)
+    assert busy.listener.rejections == ["PAYLOAD_TOO_LARGE"]
+    assert [item.outcome for item in busy.settled] == [
         wire.SETTLE_OUTCOME_COMPLETE,
         wire.SETTLE_OUTCOME_FAIL,
     ]
-    assert len(harness.session.leases) == 0
+    assert len(busy.session.leases) == 0
 
 
-async def test_settlement_is_retried_after_the_requested_delay(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
+async def test_settlement_is_retried_after_the_requested_delay(busy) -> None:
     error = types.ItemError(code=8, reason="OVERLOADED", retry_after_ms=2_000)
-    harness.transport.inject("Work", wire.WorkResponse(settled=[{"seq": 1, "errors": [error]}]))
-    harness.end("a")
-    await harness.advance(1.9)
-    assert (len(harness.settled), harness.session.unsettled) == (1, 1)
-    await harness.advance(0.2)
-    assert (len(harness.settled), harness.session.unsettled) == (2, 0)
+    busy.transport.inject("Work", wire.WorkResponse(settled=[{"seq": 1, "errors": [error]}]))
+    busy.end("a")
+    await busy.advance(1.9)
+    assert (len(busy.settled), busy.session.unsettled) == (1, 1)
+    await busy.advance(0.2)
+    assert (len(busy.settled), busy.session.unsettled) == (2, 0)
 
 
-async def test_late_settlement_is_dropped(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    harness.transport.hold()
-    await harness.delete("a")
-    await harness.end_and_send("a")
-    harness.transport.release()
+async def test_late_settlement_is_dropped(busy) -> None:
+    busy.transport.hold()
+    await busy.delete("a")
+    await busy.end_and_send("a")
+    busy.transport.release()
     await run_until_idle()
-    assert (harness.session.unsettled, harness.session.leases_lost) == (0, 1)
-    assert harness.listener.rejections == []
-    assert len(harness.session.leases) == 0
+    assert (busy.session.unsettled, busy.session.leases_lost) == (0, 1)
+    assert busy.listener.rejections == []
+    assert len(busy.session.leases) == 0
 
 
 @rule("1.7")
-async def test_drain_stops_new_credit(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    harness.session.drain()
+async def test_drain_stops_new_credit(busy) -> None:
+    busy.session.drain()
     await run_until_idle()
-    assert harness.frames[-1].HasField("drain")
-    await harness.end_and_send("a")
-    assert len(harness.frames[-1].credits) == 0
-    assert not harness.session.ready
+    assert busy.frames[-1].HasField("drain")
+    await busy.end_and_send("a")
+    assert len(busy.frames[-1].credits) == 0
+    assert not busy.session.ready
 
 
 async def test_drain_is_resent_after_reconnect(harness: SessionHarness) -> None:
@@ -397,52 +386,46 @@ async def test_drain_is_resent_after_reconnect(harness: SessionHarness) -> None:
 
 
 @rule("1.8")
-async def test_final_reports_precede_the_settlement(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    attempt = harness.listener.attempts["a"]
-    harness.session.report_progress(attempt, "1")
-    harness.session.append_log(attempt, "info", "done")
-    await harness.end_and_send("a")
-    reported, settled = harness.frames[-2:]
+async def test_final_reports_precede_the_settlement(busy) -> None:
+    attempt = busy.listener.attempts["a"]
+    busy.session.report_progress(attempt, "1")
+    busy.session.append_log(attempt, "info", "done")
+    await busy.end_and_send("a")
+    reported, settled = busy.frames[-2:]
     assert [item.progress_json for item in reported.progress] == ["1"]
     assert [item.line for item in reported.logs[0].lines] == ["done"]
     assert not reported.HasField("settle")
-    assert harness.tags(settled.settle.settlements) == ["a"]
+    assert busy.tags(settled.settle.settlements) == ["a"]
 
 
-async def test_progress_is_throttled_and_keeps_the_latest_value(
-    harness: SessionHarness,
-) -> None:
-    await harness.open_with_jobs("a")
-    before = len(harness.frames)
+async def test_progress_is_throttled_and_keeps_the_latest_value(busy) -> None:
+    before = len(busy.frames)
     for step in range(1, 101):
-        harness.session.report_progress(harness.listener.attempts["a"], str(step))
-        await harness.advance(0.01)
-    await harness.advance(0.2)
-    reported = [item.progress_json for frame in harness.frames[before:] for item in frame.progress]
+        busy.session.report_progress(busy.listener.attempts["a"], str(step))
+        await busy.advance(0.01)
+    await busy.advance(0.2)
+    reported = [item.progress_json for frame in busy.frames[before:] for item in frame.progress]
     assert len(reported) <= 10
     assert reported[0] == "1"
     assert reported[-1] == "100"
 
 
-async def test_log_lines_are_batched_without_loss(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
+async def test_log_lines_are_batched_without_loss(busy) -> None:
     for step in range(250):
-        harness.session.append_log(harness.listener.attempts["a"], "info", str(step))
+        busy.session.append_log(busy.listener.attempts["a"], "info", str(step))
     await run_until_idle()
     batches = [
-        [item.line for item in request.lines] for frame in harness.frames for request in frame.logs
+        [item.line for item in request.lines] for frame in busy.frames for request in frame.logs
     ]
     assert [len(batch) for batch in batches] == [100, 100, 50]
     assert [line for batch in batches for line in batch] == [str(step) for step in range(250)]
 
 
-async def test_nothing_is_reported_for_a_lost_lease(harness: SessionHarness) -> None:
-    await harness.open_with_jobs("a")
-    await harness.delete("a")
-    harness.session.report_progress(harness.listener.attempts["a"], "1")
+async def test_nothing_is_reported_for_a_lost_lease(busy) -> None:
+    await busy.delete("a")
+    busy.session.report_progress(busy.listener.attempts["a"], "1")
     await run_until_idle()
-    assert not any(frame.progress for frame in harness.frames)
+    assert not any(frame.progress for frame in busy.frames)
 
 
 async def test_frames_respect_the_broker_size_limit(harness: SessionHarness) -> None:
@@ -471,13 +454,12 @@ async def test_frames_hold_at_most_1000_settlements(transport) -> None:
 
 @pytest.mark.parametrize(("outage_s", "interrupts"), [(15, []), (20, [("a", Cause.LEASE_LOST)])])
 async def test_job_survives_an_outage_of_half_its_lease_that_starts_before_a_renewal(
-    harness, outage_s, interrupts
+    busy, outage_s, interrupts
 ):
-    await harness.open_with_jobs("a")
-    await harness.advance(9.9)  # The lease lasts 30 seconds, and is renewed after 10.
-    harness.transport.hold()
-    await harness.advance(outage_s)
-    harness.transport.release()
+    await busy.advance(9.9)  # The lease lasts 30 seconds, and is renewed after 10.
+    busy.transport.hold()
+    await busy.advance(outage_s)
+    busy.transport.release()
     await run_until_idle()
-    await harness.advance(30)
-    assert harness.listener.interrupts == interrupts
+    await busy.advance(30)
+    assert busy.listener.interrupts == interrupts
