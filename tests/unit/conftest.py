@@ -27,3 +27,9 @@ async def rig():
 async def worker(rig):
     """Provide a connected worker with credit for ten jobs."""
     return await rig.working()
+
+
+@pytest.fixture
+async def one_slot(rig):
+    """Provide a connected worker with credit for one job."""
+    return await rig.working(credit=1)

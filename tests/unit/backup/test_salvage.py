@@ -90,6 +90,11 @@ def open_store(data_dir):
     return StoreDriver(lambda **_: file_store(data_dir, rng=SeededRandom()), FakeClock())
 
 
+@pytest.fixture
+def store(tmp_path):
+    return open_store(tmp_path / "data")
+
+
 def test_every_table_has_a_rule_for_its_damage_or_is_exempt(tmp_path):
     open_store(tmp_path).store.stop()
     sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
@@ -178,8 +183,7 @@ def test_job_with_a_damaged_payload_takes_its_flow_with_it(released, tmp_path):
     assert {"top", "middle", "left", "right"} & {name for (name,) in saved} == set()
 
 
-def test_tick_of_a_lost_run_is_unknown(tmp_path):
-    store = open_store(tmp_path / "data")
+def test_tick_of_a_lost_run_is_unknown(tmp_path, store):
     schedules = Schedules(store)
     schedules.define(limit=2)
     schedules.after(2 * SECOND)
@@ -204,8 +208,7 @@ def test_tick_of_a_lost_run_is_unknown(tmp_path):
     restored.store.stop()
 
 
-def test_only_the_jobs_on_damaged_pages_are_lost_and_the_rest_run(tmp_path):
-    store = open_store(tmp_path / "data")
+def test_only_the_jobs_on_damaged_pages_are_lost_and_the_rest_run(tmp_path, store):
     payloads = [b"<%04d>" % number + b"x" * 500 for number in range(2_000)]
     for start in (0, 1_000):
         store.add(*(new_job(data=payload) for payload in payloads[start : start + 1_000]))
@@ -228,8 +231,7 @@ def test_only_the_jobs_on_damaged_pages_are_lost_and_the_rest_run(tmp_path):
 
 
 @pytest.mark.parametrize("marker", [b"middle", b"end"])
-def test_large_payload_is_never_saved_with_damage(tmp_path, marker):
-    store = open_store(tmp_path / "data")
+def test_large_payload_is_never_saved_with_damage(store, tmp_path, marker):
     padding = b"x" * 10_000
     store.add(
         new_job(data=b'"%smiddle%send"' % (padding, padding)), new_job(data=b'"%s"' % padding)
@@ -254,8 +256,7 @@ def test_damaged_schema_is_reported_and_leaves_no_backup(released, tmp_path, ind
 
 
 @pytest.mark.parametrize("parameters", ["{}", '{"parts":3}'])
-def test_run_of_a_template_with_a_default_parameter_is_saved(tmp_path, parameters):
-    store = open_store(tmp_path / "data")
+def test_run_of_a_template_with_a_default_parameter_is_saved(store, tmp_path, parameters):
     nodes = graphs.template_nodes(step("write"))
     store.send(
         UpsertTemplate("export", TemplateSpec(nodes, [Parameter("parts", 2, default_json="2")]))
@@ -266,8 +267,7 @@ def test_run_of_a_template_with_a_default_parameter_is_saved(tmp_path, parameter
     assert (result.job_count, result.lost_flows, result.damaged_tables) == (2, [], [])
 
 
-def test_lost_run_passes_its_slot_on(tmp_path):
-    store = open_store(tmp_path / "data")
+def test_lost_run_passes_its_slot_on(tmp_path, store):
     for name, data in (("holder", "<damaged>" * 2_000), ("waiter", None)):
         nodes = graphs.template_nodes(graphs.step(name, data=data))
         store.send(
@@ -284,8 +284,7 @@ def test_lost_run_passes_its_slot_on(tmp_path):
     store.store.stop()
 
 
-def test_damaged_table_of_slots_costs_only_the_unfinished_runs_that_have_a_limit(tmp_path):
-    store = open_store(tmp_path / "data")
+def test_damaged_table_of_slots_costs_only_the_unfinished_runs_that_have_a_limit(tmp_path, store):
     for name, limit in (("plain", None), ("limited", RunLimit("limited"))):
         nodes = graphs.template_nodes(graphs.step("work"), finally_steps=[graphs.step("unlock")])
         store.send(UpsertTemplate(name, TemplateSpec(nodes, concurrency=limit)))
@@ -308,8 +307,7 @@ def zero_newest_rows(data_dir, *tables, size=PAGE_BYTES):
     database.write_bytes(data)
 
 
-def test_jobs_that_lost_both_rows_are_listed_and_can_be_added_again(tmp_path):
-    store = open_store(tmp_path / "data")
+def test_jobs_that_lost_both_rows_are_listed_and_can_be_added_again(tmp_path, store):
     jobs = [new_job(key=f"invoice-{number}", data=b'"%s"' % (b"x" * 60)) for number in range(300)]
     store.add(*jobs)
     store.store.stop()
@@ -326,8 +324,9 @@ def test_jobs_that_lost_both_rows_are_listed_and_can_be_added_again(tmp_path):
 
 
 @pytest.mark.parametrize("table", ["graph_steps", "graph_dependencies", "edges", "flows", "jobs"])
-def test_zeroed_sector_costs_whole_flows_which_are_listed_with_their_template(tmp_path, table):
-    store = open_store(tmp_path / "data")
+def test_zeroed_sector_costs_whole_flows_which_are_listed_with_their_template(
+    store, tmp_path, table
+):
     store_template(
         store, "release", step("approve", signal=0), step("publish", "approve"), params=["build"]
     )
@@ -347,8 +346,7 @@ def test_zeroed_sector_costs_whole_flows_which_are_listed_with_their_template(tm
 
 
 @pytest.mark.parametrize("missing_bytes", [100, PAGE_BYTES])
-def test_truncated_file_loses_only_the_jobs_at_its_end(tmp_path, missing_bytes):
-    store = open_store(tmp_path / "data")
+def test_truncated_file_loses_only_the_jobs_at_its_end(store, tmp_path, missing_bytes):
     store.add(*[new_job(data=b'"%s"' % (b"x" * 300))] * 1_000)
     store.store.stop()
     database = tmp_path / "data" / volume.DATABASE
@@ -358,8 +356,7 @@ def test_truncated_file_loses_only_the_jobs_at_its_end(tmp_path, missing_bytes):
 
 
 @pytest.mark.parametrize("payload", [b"[%sNaN]" % (b"20.5," * 500), bytes(5_000), b"plain text"])
-def test_undamaged_payload_that_is_not_json_is_kept_and_named(tmp_path, payload):
-    store = open_store(tmp_path / "data")
+def test_undamaged_payload_that_is_not_json_is_kept_and_named(store, tmp_path, payload):
     job = store.add_one(data=payload)
     store.store.stop()
     result = run(tmp_path / "data", store.now_ms)

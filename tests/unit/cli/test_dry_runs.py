@@ -270,8 +270,7 @@ def test_filter_skips_a_completed_tick_without_calling_it_an_error(shell, broker
 
 @rule("1.22")
 @pytest.mark.parametrize("template", REDRIVES[:2])
-def test_redrive_reports_a_job_as_already_retried(shell, broker, template):
-    broker.add()
+def test_redrive_reports_a_job_as_already_retried(job_id, shell, broker, template):
     broker.call("RetryJob", job_id=fail(broker, broker.claim()))
     command = template.format(letter=shell.run("job list --queue dead -o name").out.strip())
     dry_run = shell.run(f"{command} --dry-run")

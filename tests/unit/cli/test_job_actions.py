@@ -53,8 +53,7 @@ def test_declining_the_prompt_cancels_nothing(job_id, shell, broker, reply):
     assert broker.job(job_id).state == types.JOB_STATE_WAITING
 
 
-def test_yes_is_required_without_a_terminal(shell, broker):
-    broker.add()
+def test_yes_is_required_without_a_terminal(job_id, shell):
     result = shell.run("job cancel --queue mail")
     assert result.code == 2
     assert "--yes" in result.err
@@ -97,8 +96,7 @@ def test_matches_that_finish_or_disappear_meanwhile_are_not_errors(shell, broker
 
 
 @pytest.mark.usefixtures("without_bulk_cancel")
-def test_failure_reports_progress_and_how_to_continue(shell, broker):
-    broker.add()
+def test_failure_reports_progress_and_how_to_continue(job_id, shell, broker):
     broker.add()
     broker.inject("CancelJob", None, errors.PermissionDenied("denied", reason="SCOPE_MISSING"))
     result = shell.run("job cancel --queue mail --yes")
@@ -218,14 +216,12 @@ def test_filter_runs_on_the_broker_with_progress_and_can_be_continued(shell, bro
     assert not broker.requests("ListJobs")
 
 
-def test_cancel_by_filter_works_without_the_admin_scope(shell, broker):
-    broker.add()
+def test_cancel_by_filter_works_without_the_admin_scope(job_id, shell, broker):
     broker.inject("CancelJobs", errors.PermissionDenied("denied", reason="SCOPE_MISSING"))
     assert shell.run("job cancel --queue mail --yes") == (0, "1 cancelled\n", "")
 
 
-def test_filters_for_an_active_job(shell, broker):
-    broker.add()
+def test_filters_for_an_active_job(job_id, shell, broker):
     broker.claim()
     for _ in range(2):
         assert shell.run("job cancel --queue mail --yes") == (

@@ -96,9 +96,8 @@ def test_pausing_a_misspelled_queue_fails(shell):
     ],
 )
 def test_restriction_is_explained_until_it_is_lifted(
-    shell, broker, restrict, lift, status, explanation
+    job_id, shell, broker, restrict, lift, status, explanation
 ):
-    broker.add()
     broker.claim()
     job_id = broker.add()
     shell.run(f"queue {restrict}")

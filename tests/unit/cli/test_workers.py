@@ -29,8 +29,7 @@ WORKER = workers.Worker(
 )
 
 
-def test_list_filters_workers_by_queue(shell, broker):
-    broker.add()
+def test_list_filters_workers_by_queue(job_id, shell, broker):
     broker.claim()
     header, row = shell.run("worker list --queue mail").lines
     assert header == "ID NAME STATE QUEUES RUNNING SLOTS AGE"

@@ -201,8 +201,7 @@ def test_add_and_immediate_start_are_both_logged(store: StoreDriver) -> None:
 
 
 @rule("1.1")
-def test_started_job_reports_its_slot(store: StoreDriver) -> None:
-    store.add_one()
+def test_started_job_reports_its_slot(added, store: StoreDriver) -> None:
     slot = protocol.Slot("w1", "c1", 77)
     batch = store.store.begin(store.now_ms)
     (started,) = batch.claim(QUEUE, [slot])

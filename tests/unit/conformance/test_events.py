@@ -117,8 +117,7 @@ def test_gap_is_reported_only_if_unread_events_were_pruned(store):
         assert [(page.gap, page.events) for page in pages(store, position)] == [(False, events[2:])]
 
 
-def test_up_to_date_cursor_outlives_the_whole_log(store):
-    store.add_one()
+def test_up_to_date_cursor_outlives_the_whole_log(added, store):
     end = store.query(SeekEvents()).position
     store.clock.advance(DAY + 1)
     store.prune_all()
@@ -143,8 +142,7 @@ def test_hole_left_by_a_clock_step_is_reported(store):
 
 
 @pytest.mark.parametrize("number", [2, 3, 50])
-def test_cursor_from_before_a_restore_reports_a_gap_and_resumes_by_time(store, number):
-    store.add_one()
+def test_cursor_from_before_a_restore_reports_a_gap_and_resumes_by_time(added, store, number):
     lost = Position(number, store.now_ms + 5)
     store.clock.advance(10)
     jobs = store.add(new_job(), new_job())
@@ -177,8 +175,7 @@ def test_events_of_a_grouped_job_name_its_group(store):
     assert [event.details.group_id for event in read(store)] == ["g", ""]
 
 
-def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
-    job = store.add_one()
+def test_replay_has_each_progress_value_and_no_result_of_a_later_run(added, store):
     running, values = store.start(), ["1", "2", "3" * 2_000]
     for value in values:
         store.send(Report(lease(running), value, []))
@@ -187,7 +184,7 @@ def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
     ] == values
     store.settle(complete(running, b"1"))
     store.clock.advance(1)
-    store.send(RetryJob(job, force=True))
+    store.send(RetryJob(added, force=True))
     store.settle(complete(store.start(), b"2"))
     assert [event.result for event in read(store, payload=True, kinds={Kind.COMPLETED})] == [
         None,

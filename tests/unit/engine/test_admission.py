@@ -17,14 +17,13 @@ from tests.unit.engine.rig import Rig
 
 
 @rule("8.3")
-async def test_maintenance_stops_new_work_but_lets_running_jobs_finish(rig):
-    worker = await rig.working(credit=1)
+async def test_maintenance_stops_new_work_but_lets_running_jobs_finish(one_slot, rig):
     running, waiting = await rig.add_one(), await rig.add_one()
     await rig.broker.query(SetMaintenance(enabled=True, reason="new disk"))
     await rig.broker.submit(
         UpsertScheduler("s", SchedulerSpec(every_ms=5_000, job=bundles.new_job()))
     )
-    worker.credit(10)
+    one_slot.credit(10)
     for command in (
         AddJobs([bundles.new_job()]),
         Claim(bundles.identity(), [bundles.QUEUE], 1),
@@ -32,7 +31,7 @@ async def test_maintenance_stops_new_work_but_lets_running_jobs_finish(rig):
         error = await rig.broker.submit(command)
         assert error.reason == "MAINTENANCE"
         assert "new disk" in error.message
-    await rig.settle(bundles.complete(worker.deliveries[0]))
+    await rig.settle(bundles.complete(one_slot.deliveries[0]))
     await rig.engine.advance(16_000)
     assert (await rig.state(running), await rig.state(waiting)) == (
         State.COMPLETED,
@@ -41,7 +40,7 @@ async def test_maintenance_stops_new_work_but_lets_running_jobs_finish(rig):
     assert sum(rig.store.counts().values()) == 2
     await rig.broker.query(SetMaintenance(enabled=False))
     await rig.engine.advance(1_000)
-    assert len(worker.deliveries) == 3
+    assert len(one_slot.deliveries) == 3
 
 
 def fill(store, where):

@@ -30,19 +30,18 @@ async def test_job_added_for_an_idle_worker_is_already_active_in_the_response(
     assert (delivery.number, delivery.data, delivery.pool) == (added.first_number, b"x", 1)
 
 
-async def test_rejected_add_releases_its_reserved_credit(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_rejected_add_releases_its_reserved_credit(one_slot, rig: Rig) -> None:
     key = {"key": "k"}
     await rig.add_one(**key)
-    await rig.settle(bundles.complete(worker.deliveries[0]))
-    worker.credit(1)
+    await rig.settle(bundles.complete(one_slot.deliveries[0]))
+    one_slot.credit(1)
     # The first job is valid and may reserve the slot. The second causes the whole request to be
     # rejected.
     bad = [bundles.new_job(), bundles.new_job(data=b"other", **key)]
     rejection = await rig.broker.submit(AddJobs(bad))
     assert getattr(rejection, "reason", "") == "IDEMPOTENCY_KEY_REUSED"
     await rig.add_one()
-    assert len(worker.deliveries) == 2
+    assert len(one_slot.deliveries) == 2
 
 
 async def test_large_jobs_from_many_queues_start_in_bounded_batches(

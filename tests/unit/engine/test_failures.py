@@ -98,13 +98,12 @@ async def test_full_disk_rejects_adds_but_commits_settlements(
     assert store.counts().get((bundles.QUEUE, State.WAITING), 0) == 0
 
 
-async def test_slot_of_a_rejected_add_is_reused(rig: Rig, store: FailingStore) -> None:
-    worker = await rig.working(credit=1)
+async def test_slot_of_a_rejected_add_is_reused(one_slot, rig: Rig, store: FailingStore) -> None:
     store.fail = _once("apply", errors.StorageFull("disk full"))
     expect_rejection(await rig.broker.submit(AddJobs([bundles.new_job()])))
-    assert worker.deliveries == []
+    assert one_slot.deliveries == []
     await rig.add_one()
-    assert len(worker.deliveries) == 1
+    assert len(one_slot.deliveries) == 1
 
 
 @pytest.mark.parametrize("where", ["claim", "commit"])
@@ -118,13 +117,12 @@ async def test_job_is_claimed_again_after_a_rollback(
     assert worker.deliveries[0].starts == 1
 
 
-async def test_unused_reserved_slot_is_released(rig: Rig, store: FailingStore) -> None:
-    worker = await rig.working(credit=1)
+async def test_unused_reserved_slot_is_released(one_slot, rig: Rig, store: FailingStore) -> None:
     store.greedy = True
     await rig.broker.submit(CancelJob(JobRef(1, 1)))
     store.greedy = False
     await rig.add_one()
-    assert len(worker.deliveries) == 1
+    assert len(one_slot.deliveries) == 1
 
 
 async def test_waiting_claim_survives_a_rollback(rig: Rig, store: FailingStore) -> None:

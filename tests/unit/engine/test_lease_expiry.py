@@ -8,29 +8,27 @@ from tests.unit.engine.rig import Rig
 
 
 @rule("1.5")
-async def test_expired_lease_is_recovered_within_one_second(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_expired_lease_is_recovered_within_one_second(one_slot, rig: Rig) -> None:
     ref = await rig.add_one()
     await rig.engine.advance(29_999)
     assert await rig.state(ref) is State.ACTIVE
     await rig.engine.advance(1_000)
     job = await rig.job(ref)
     assert (job.state, job.stalled, job.attempt) == (State.WAITING, 1, 0)
-    (interrupt,) = worker.interrupts
+    (interrupt,) = one_slot.interrupts
     assert (interrupt.token, interrupt.cause) == (
-        worker.deliveries[0].token,
+        one_slot.deliveries[0].token,
         InterruptCause.LEASE_LOST,
     )
 
 
 @rule("1.4")
-async def test_renewal_extends_a_lease_without_a_write(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_renewal_extends_a_lease_without_a_write(one_slot, rig: Rig) -> None:
     ref = await rig.add_one()
     before = rig.store.export()
     for _ in range(5):
         await rig.engine.advance(20_000)
-        assert await rig.renew(worker.deliveries[0]) == []
+        assert await rig.renew(one_slot.deliveries[0]) == []
     assert await rig.state(ref) is State.ACTIVE
     assert {table: rows for table, rows in rig.store.export().items() if table == "jobs"} == {
         "jobs": before["jobs"]
@@ -38,11 +36,10 @@ async def test_renewal_extends_a_lease_without_a_write(rig: Rig) -> None:
 
 
 @rule("1.4")
-async def test_renewing_a_lost_lease_returns_an_interrupt(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_renewing_a_lost_lease_returns_an_interrupt(one_slot, rig: Rig) -> None:
     await rig.add_one()
     await rig.engine.advance(31_000)
-    (interrupt,) = await rig.renew(worker.deliveries[0])
+    (interrupt,) = await rig.renew(one_slot.deliveries[0])
     assert interrupt.cause == InterruptCause.LEASE_LOST
 
 
@@ -83,47 +80,45 @@ async def test_expired_leases_beyond_the_batch_limit_are_all_recovered(rig: Rig)
 
 
 @rule("1.4")
-async def test_renewals_do_not_extend_the_attempt_timeout(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_renewals_do_not_extend_the_attempt_timeout(one_slot, rig: Rig) -> None:
     policy = bundles.policy(attempt_timeout_ms=45_000, max_attempts=1)
     ref = await rig.add_one(policy=policy)
     await rig.engine.advance(20_000)
-    await rig.renew(worker.deliveries[0])
+    await rig.renew(one_slot.deliveries[0])
     await rig.engine.advance(24_999)
     assert await rig.state(ref) is State.ACTIVE
     await rig.engine.advance(1)
     job = await rig.job(ref)
     assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.ATTEMPT_TIMEOUT)
-    assert [item.cause for item in worker.interrupts] == [InterruptCause.ATTEMPT_TIMEOUT]
-    (late,) = await rig.renew(worker.deliveries[0])
+    assert [item.cause for item in one_slot.interrupts] == [InterruptCause.ATTEMPT_TIMEOUT]
+    (late,) = await rig.renew(one_slot.deliveries[0])
     assert late.cause == InterruptCause.LEASE_LOST
 
 
-async def test_settled_attempt_does_not_time_out_later(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_settled_attempt_does_not_time_out_later(one_slot, rig: Rig) -> None:
     ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=45_000))
-    await rig.settle(bundles.complete(worker.deliveries[0]))
+    await rig.settle(bundles.complete(one_slot.deliveries[0]))
     assert len(rig.engine._engine.memory.leases._timeouts) == 0
     await rig.engine.advance(60_000)
     assert await rig.state(ref) is State.COMPLETED
-    assert worker.interrupts == []
+    assert one_slot.interrupts == []
 
 
 @rule("1.9")
-async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires(
+    one_slot, rig: Rig
+) -> None:
     ref = await rig.add_one()
-    worker.close()
+    one_slot.close()
     await rig.broker.submit(CancelJob(ref))
     await rig.engine.advance(31_000)
     assert await rig.state(ref) is State.CANCELLED
 
 
 @rule("1.9")
-async def test_a_started_job_does_not_expire(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_a_started_job_does_not_expire(one_slot, rig: Rig) -> None:
     ref = await rig.add_one(expires_after_ms=10_000)
-    await rig.settle(bundles.fail(worker.deliveries[0], retry_after_ms=60_000))
+    await rig.settle(bundles.fail(one_slot.deliveries[0], retry_after_ms=60_000))
     await rig.engine.advance(20_000)
     assert await rig.state(ref) is State.DELAYED
 

@@ -101,8 +101,7 @@ async def test_schedulers_of_other_queues_fire_during_a_bulk_add(rig):
     assert (len(worker.deliveries), call.done()) == (1, False)
 
 
-async def test_requests_to_the_same_queue_are_served_unless_they_conflict(rig):
-    worker = await rig.working(credit=1)
+async def test_requests_to_the_same_queue_are_served_unless_they_conflict(one_slot, rig):
     call = await start_bulk(rig)
     waiting = rig.broker.ask(AddJobs([new_job(group_id="g1")], producer_id="a", seq=1))
     for command in (
@@ -115,7 +114,7 @@ async def test_requests_to_the_same_queue_are_served_unless_they_conflict(rig):
         assert not isinstance(await rig.broker.submit(command), errors.Rejection)
     assert (await rig.broker.submit(Claim(identity(), [QUEUE], 1))).deliveries
     assert (await rig.broker.query(ListJobs(JobFilter(QUEUE)))).total
-    assert (len(worker.deliveries), call.done(), waiting.done()) == (1, False, False)
+    assert (len(one_slot.deliveries), call.done(), waiting.done()) == (1, False, False)
 
 
 async def test_obliterate_deletes_all_of_a_bulk_add(rig):

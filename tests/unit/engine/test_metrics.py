@@ -86,10 +86,9 @@ async def test_a_delayed_job_is_measured_from_its_due_time(rig: Rig) -> None:
     assert family.samples[0].value == 5.0
 
 
-async def test_undelivered_attempt_is_not_counted(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_undelivered_attempt_is_not_counted(one_slot, rig: Rig) -> None:
     await rig.add_one()
-    worker.close()
+    one_slot.close()
     rig.worker().open()
     await rig.engine.settle()
     assert rig.metric("anvilmq_attempts_total", bundles.QUEUE, "released") == 0

@@ -130,11 +130,12 @@ async def test_deliveries_from_the_same_batch_precede_the_drained_notice(rig: Ri
     assert isinstance(worker.notices[-1], Drained)
 
 
-async def test_undelivered_job_returns_to_the_front_without_counting_an_attempt(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_undelivered_job_returns_to_the_front_without_counting_an_attempt(
+    one_slot, rig: Rig
+) -> None:
     first, second = await rig.add(bundles.new_job(), bundles.new_job())
-    rig.broker.attach(Undeliver(worker.session, [bundles.lease(worker.deliveries[0])]))
-    worker.close()
+    rig.broker.attach(Undeliver(one_slot.session, [bundles.lease(one_slot.deliveries[0])]))
+    one_slot.close()
     await rig.engine.settle()
     job = await rig.job(first)
     assert (job.state, job.attempt, job.starts, job.stalled) == (State.WAITING, 0, 0, 0)
@@ -142,18 +143,17 @@ async def test_undelivered_job_returns_to_the_front_without_counting_an_attempt(
     assert [item.number for item in other.deliveries] == [first.number, second.number]
 
 
-async def test_job_is_requeued_if_its_session_closes_in_the_same_batch(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_job_is_requeued_if_its_session_closes_in_the_same_batch(one_slot, rig: Rig) -> None:
     # The batch has two chunks. The first reserves the slot, and the second closes the session.
     adds = AddJobs([bundles.new_job() for _ in range(300)])
     adding = asyncio.ensure_future(rig.broker.submit(adds))
     await asyncio.sleep(0)
-    worker.close()
+    one_slot.close()
     added = await adding
     await rig.engine.settle()
     assert isinstance(added, AddedJobs)
     assert added.states[0] == State.ACTIVE
-    assert worker.deliveries == []
+    assert one_slot.deliveries == []
     job = await rig.job(JobRef(added.first_number, added.created_ms))
     assert (job.state, job.starts) == (State.WAITING, 0)
 

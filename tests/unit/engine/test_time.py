@@ -105,13 +105,12 @@ async def test_backward_clock_step_during_downtime_does_not_delay_jobs() -> None
 
 @rule("1.4")
 @pytest.mark.parametrize("step_ms", [-DAY_MS, DAY_MS])
-async def test_attempt_timeout_ignores_wall_clock_changes(rig: Rig, step_ms: int) -> None:
-    worker = await rig.working(credit=1)
+async def test_attempt_timeout_ignores_wall_clock_changes(one_slot, rig: Rig, step_ms: int) -> None:
     ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=60_000, max_attempts=1))
     rig.clock.set_wall(START_MS + step_ms)
     for _ in range(3):
         await rig.engine.advance(19_999)
-        await rig.renew(worker.deliveries[0])
+        await rig.renew(one_slot.deliveries[0])
     assert await rig.state(ref) is State.ACTIVE
     await rig.engine.advance(3)
     assert await rig.state(ref) is State.FAILED
@@ -130,12 +129,11 @@ async def test_attempt_timeout_survives_a_backward_clock_step_during_downtime() 
         assert await rig.state(ref) is State.FAILED
 
 
-async def test_a_wall_clock_set_forward_is_noticed_by_an_idle_engine(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
+async def test_a_wall_clock_set_forward_is_noticed_by_an_idle_engine(one_slot, rig: Rig) -> None:
     await rig.add_one(delay_ms=3_600_000)
     rig.clock.set_wall(START_MS + 3_600_000)
     await rig.engine.advance(10_000)
-    assert len(worker.deliveries) == 1
+    assert len(one_slot.deliveries) == 1
 
 
 @rule("1.5")

@@ -67,54 +67,59 @@ async def resync(harness, name):
     return await check_health(harness, name)
 
 
-async def test_resources_share_one_runner_that_no_addition_edit_or_deletion_replaces(harness):
+@pytest.fixture
+async def applied(harness):
+    """Provide the harness once scheduler a is applied."""
     await apply(harness, "a")
-    harness.api.forget()
+    return harness
+
+
+async def test_resources_share_one_runner_that_no_addition_edit_or_deletion_replaces(applied):
+    applied.api.forget()
     steps = [
         {"name": "load", "job": {"pod": pod("etl")}},
         {"name": "mail", "job": {"queue": "mail", "name": "send"}},
     ]
-    await harness.apply("FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps}})
-    await harness.settle(within_s=1.5)
-    assert harness.status("FlowTemplate", "etl")["queues"] == ["flowtemplate-etl", "mail"]
-    spec = (await harness.scheduler("a")).spec
+    await applied.apply("FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps}})
+    await applied.settle(within_s=1.5)
+    assert applied.status("FlowTemplate", "etl")["queues"] == ["flowtemplate-etl", "mail"]
+    spec = (await applied.scheduler("a")).spec
     assert (spec.job.queue, spec.job.name, spec.job.policy.keep_failed, spec.latest_waits) == (
         "cronjob-a",
         "a",
         20,
         True,
     )
-    await apply(harness, "a", "v2")
-    assert images(harness) == {"a": "v2", "etl/load": "etl"}
-    await harness.remove(SCHEDULER, "a")
-    await harness.converge(POOL, MANAGED_POOL)
-    assert f"PATCH Deployment/{RUNNER}" not in harness.api.writes()
-    runner = harness.api.get("Deployment", RUNNER)["spec"]["template"]["spec"]
+    await apply(applied, "a", "v2")
+    assert images(applied) == {"a": "v2", "etl/load": "etl"}
+    await applied.remove(SCHEDULER, "a")
+    await applied.converge(POOL, MANAGED_POOL)
+    assert f"PATCH Deployment/{RUNNER}" not in applied.api.writes()
+    runner = applied.api.get("Deployment", RUNNER)["spec"]["template"]["spec"]
     assert (runner["terminationGracePeriodSeconds"], runner["nodeSelector"]) == (
         130,
         {"kubernetes.io/os": "linux"},
     )
 
 
-async def test_invalid_edit_affects_only_its_owner_and_keeps_the_previous_pod(harness):
-    await apply(harness, "a")
-    await apply(harness, "b")
-    harness.api.fail(
+async def test_invalid_edit_affects_only_its_owner_and_keeps_the_previous_pod(applied):
+    await apply(applied, "b")
+    applied.api.fail(
         422, 'Pod "x" is invalid: spec.containers[0].image: bad', method="POST", kind="Pod"
     )
-    await apply(harness, "a", "broken")
-    await harness.resync()
-    message = conditions.find(harness.status(SCHEDULER, "a"), "Ready")["message"]
+    await apply(applied, "a", "broken")
+    await applied.resync()
+    message = conditions.find(applied.status(SCHEDULER, "a"), "Ready")["message"]
     assert (
         message
         == "spec.jobTemplate.pod: spec.containers[0].image: bad (generation 1 is still running)"
     )
-    assert (harness.reason(SCHEDULER, "a"), harness.reason(SCHEDULER, "b")) == (
+    assert (applied.reason(SCHEDULER, "a"), applied.reason(SCHEDULER, "b")) == (
         "InvalidTemplate",
         "Applied",
     )
-    assert images(harness) == {"a": "v1", "b": "v1"}
-    assert (await check_health(harness, "a"))[1] == message
+    assert images(applied) == {"a": "v1", "b": "v1"}
+    assert (await check_health(applied, "a"))[1] == message
 
 
 async def test_problem_column_shows_a_rejected_spec_until_it_is_corrected(harness):
@@ -146,13 +151,12 @@ async def test_policy_that_denies_the_pod_is_reported_while_it_applies_and_does_
     assert await resync(harness, "a") == refused
 
 
-async def test_active_cronjob_with_the_same_name_is_reported_if_the_operator_can_see_it(harness):
-    await apply(harness, "a")
+async def test_active_cronjob_with_the_same_name_is_reported_if_the_operator_can_see_it(applied):
     for suspend, reason in ((False, "CronJobActive"), (True, "NoResult")):
-        harness.api.put("CronJob", {"metadata": {"name": "a"}, "spec": {"suspend": suspend}})
-        assert (await resync(harness, "a"))[0] == reason
-    harness.api.fail(403, times=100, kind="CronJob")
-    assert await resync(harness, "a") == ("NoResult", "")
+        applied.api.put("CronJob", {"metadata": {"name": "a"}, "spec": {"suspend": suspend}})
+        assert (await resync(applied, "a"))[0] == reason
+    applied.api.fail(403, times=100, kind="CronJob")
+    assert await resync(applied, "a") == ("NoResult", "")
 
 
 async def report_hold(harness, held_at_ms):
@@ -162,15 +166,14 @@ async def report_hold(harness, held_at_ms):
     await harness.converge("Broker", "default")
 
 
-async def test_scheduler_reports_a_restore_hold_until_it_ends(harness):
-    await apply(harness, "a")
-    await report_hold(harness, 1_000)
-    reason, problem = await check_health(harness, "a")
+async def test_scheduler_reports_a_restore_hold_until_it_ends(applied):
+    await report_hold(applied, 1_000)
+    reason, problem = await check_health(applied, "a")
     assert reason == "RunBlocked"
     assert "run `kubectl anvilmq admin resume -n shop`" in problem
-    assert harness.reason(SCHEDULER, "a") == "Applied"
-    await report_hold(harness, 0)
-    assert await check_health(harness, "a") == ("NoResult", "")
+    assert applied.reason(SCHEDULER, "a") == "Applied"
+    await report_hold(applied, 0)
+    assert await check_health(applied, "a") == ("NoResult", "")
 
 
 @pytest.mark.parametrize("spec", [{"suspend": True}, {"schedule": "@manual"}])
@@ -180,10 +183,9 @@ async def test_scheduler_without_a_next_run_ignores_a_restore_hold(harness, spec
     assert await check_health(harness, "a") == ("NoResult", "")
 
 
-async def test_scheduler_reports_a_runner_that_cannot_start_before_any_run_is_due(harness):
-    await apply(harness, "a")
-    await harness.converge("WorkerPool", "anvilmq-runner")
-    runner = harness.api.get("Deployment", RUNNER)
+async def test_scheduler_reports_a_runner_that_cannot_start_before_any_run_is_due(applied):
+    await applied.converge("WorkerPool", "anvilmq-runner")
+    runner = applied.api.get("Deployment", RUNNER)
     failure = {
         "type": "ReplicaFailure",
         "status": "True",
@@ -195,9 +197,9 @@ async def test_scheduler_reports_a_runner_that_cannot_start_before_any_run_is_du
             "observedGeneration": runner["metadata"]["generation"],
             "conditions": failures,
         }
-        await harness.converge("WorkerPool", "anvilmq-runner")
-        assert (await resync(harness, "a"))[0] == reason
-        assert ("limit of 100Mi" in harness.status(SCHEDULER, "a").get("problem", "")) == bool(
+        await applied.converge("WorkerPool", "anvilmq-runner")
+        assert (await resync(applied, "a"))[0] == reason
+        assert ("limit of 100Mi" in applied.status(SCHEDULER, "a").get("problem", "")) == bool(
             failures
         )
 
@@ -244,84 +246,78 @@ async def test_resource_that_does_not_fit_in_the_pool_is_rejected_alone(harness,
     )
 
 
-async def test_restored_resource_keeps_its_handler_until_it_is_applied(harness):
-    await apply(harness, "a")
-    harness.api.put(
-        SCHEDULER, {"metadata": {"name": "a"}, "spec": harness.api.drop(SCHEDULER, "a")["spec"]}
+async def test_restored_resource_keeps_its_handler_until_it_is_applied(applied):
+    applied.api.put(
+        SCHEDULER, {"metadata": {"name": "a"}, "spec": applied.api.drop(SCHEDULER, "a")["spec"]}
     )
-    await harness.ctx.managed_pools.sync(NAMESPACE)
-    assert images(harness) == {"a": "v1"}
+    await applied.ctx.managed_pools.sync(NAMESPACE)
+    assert images(applied) == {"a": "v1"}
 
 
 async def test_deleting_a_resource_cancels_its_runs_and_the_last_one_removes_the_pool(
-    harness, admin
+    applied, admin
 ):
-    await apply(harness, "a")
-    await apply(harness, "b")
+    await apply(applied, "b")
     runs = [await trigger(admin, name) for name in "ab"]
-    await harness.remove(SCHEDULER, "a")
+    await applied.remove(SCHEDULER, "a")
     jobs = [(await admin.get_job(job_service_pb2.GetJobRequest(job_id=run))).job for run in runs]
     assert [job.state for job in jobs] == [
         types_pb2.JOB_STATE_CANCELLED,
         types_pb2.JOB_STATE_WAITING,
     ]
-    assert images(harness) == {"b": "v1"}
-    harness.api.drop(SCHEDULER, "b")  # The operator misses this deletion.
-    await harness.reconciler.resync.audit()
-    await harness.settle()
+    assert images(applied) == {"b": "v1"}
+    applied.api.drop(SCHEDULER, "b")  # The operator misses this deletion.
+    await applied.reconciler.resync.audit()
+    await applied.settle()
     # The pool stays until a resync has removed the broker's copy of the scheduler.
     for _ in range(2):
-        await harness.resync()
-    assert not harness.api.has(POOL, MANAGED_POOL)
+        await applied.resync()
+    assert not applied.api.has(POOL, MANAGED_POOL)
 
 
-async def test_deleted_pool_is_restored(harness):
-    await apply(harness, "a")
+async def test_deleted_pool_is_restored(applied):
     for _ in range(2):
-        await harness.remove(POOL, MANAGED_POOL)
-        assert images(harness) == {"a": "v1"}
+        await applied.remove(POOL, MANAGED_POOL)
+        assert images(applied) == {"a": "v1"}
 
 
-async def test_resync_at_rest_reads_no_scheduler_and_no_demand_but_repeats_dry_runs(harness):
-    await apply(harness, "a")
-    await apply(harness, "b")
-    await apply(harness, "a", "v2")
-    await check_health(harness, "a")
-    harness.api.forget()
-    await resync(harness, "a")
-    assert harness.api.writes() == []
-    harness.clock.advance(managed_pool.DRY_RUN_EVERY_MS)
-    await resync(harness, "a")
-    await harness.work(model.Key(DEMAND, NAMESPACE, MANAGED_POOL))
-    assert harness.api.writes() == ["POST Pod", "POST Pod"]
-    assert [call for call in harness.api.calls if call.kind in managed_pool.OWNER_KINDS] == []
-    assert "GetQueueDemand" not in harness.link.calls
-    assert harness.status(POOL, MANAGED_POOL).keys() & {"demand", "activeJobs"} == set()
+async def test_resync_at_rest_reads_no_scheduler_and_no_demand_but_repeats_dry_runs(applied):
+    await apply(applied, "b")
+    await apply(applied, "a", "v2")
+    await check_health(applied, "a")
+    applied.api.forget()
+    await resync(applied, "a")
+    assert applied.api.writes() == []
+    applied.clock.advance(managed_pool.DRY_RUN_EVERY_MS)
+    await resync(applied, "a")
+    await applied.work(model.Key(DEMAND, NAMESPACE, MANAGED_POOL))
+    assert applied.api.writes() == ["POST Pod", "POST Pod"]
+    assert [call for call in applied.api.calls if call.kind in managed_pool.OWNER_KINDS] == []
+    assert "GetQueueDemand" not in applied.link.calls
+    assert applied.status(POOL, MANAGED_POOL).keys() & {"demand", "activeJobs"} == set()
 
 
-async def test_resync_restores_an_edited_pool(harness):
-    await apply(harness, "a")
-    pool = copy.deepcopy(harness.api.get(POOL, MANAGED_POOL))
+async def test_resync_restores_an_edited_pool(applied):
+    pool = copy.deepcopy(applied.api.get(POOL, MANAGED_POOL))
     pool["spec"]["handlers"][0]["pod"] = pod("edited")
-    harness.api.put(POOL, pool)
-    await apply(harness, "b")  # This write must not make the edited pool count as up to date.
-    await resync(harness, "a")
-    assert images(harness) == {"a": "v1", "b": "v1"}
+    applied.api.put(POOL, pool)
+    await apply(applied, "b")  # This write must not make the edited pool count as up to date.
+    await resync(applied, "a")
+    assert images(applied) == {"a": "v1", "b": "v1"}
 
 
 async def test_managed_pool_reports_a_broker_outage_and_follows_demand_if_its_replicas_can_vary(
-    harness, admin
+    applied, admin
 ):
-    await apply(harness, "a")
-    harness.pod_ready(ready=False)
-    await harness.broker_status()
-    await harness.settle()
-    assert harness.reason(POOL, MANAGED_POOL) == "BrokerNotReady"
-    await harness.broker_ready()
+    applied.pod_ready(ready=False)
+    await applied.broker_status()
+    await applied.settle()
+    assert applied.reason(POOL, MANAGED_POOL) == "BrokerNotReady"
+    await applied.broker_ready()
     await trigger(admin, "a")
-    harness.api.get(POOL, MANAGED_POOL)["spec"]["replicas"] = {"min": 0, "max": 1}
-    await harness.converge(POOL, MANAGED_POOL)
-    assert harness.status(POOL, MANAGED_POOL)["demand"] == 1
+    applied.api.get(POOL, MANAGED_POOL)["spec"]["replicas"] = {"min": 0, "max": 1}
+    await applied.converge(POOL, MANAGED_POOL)
+    assert applied.status(POOL, MANAGED_POOL)["demand"] == 1
 
 
 async def test_handlers_are_off_without_the_policy_and_a_users_pool_is_not_overwritten(harness):
@@ -355,11 +351,10 @@ async def test_earlier_import_is_bound_to_its_queues_and_gives_up_those_that_are
 
 
 async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between_resyncs(
-    harness, admin
+    applied, admin
 ):
-    await apply(harness, "a")
     await trigger(admin, "a")
-    reason, problem = await check_health(harness, "a")
+    reason, problem = await check_health(applied, "a")
     assert (reason, problem.startswith("the runner is not ready")) == ("NoWorker", True)
 
     worker = worker_service_pb2.WorkerIdentity(worker_id="w")
@@ -371,30 +366,30 @@ async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between
         await admin.report_progress(
             worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked)
         )
-        assert await check_health(harness, "a") == (
+        assert await check_health(applied, "a") == (
             "RunBlocked",
             f"PodNotStarting: {cause} (job {job.job_id})",
         )
     blocked.message = "no such image " * 40
     await admin.report_progress(worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked))
-    _, problem = await check_health(harness, "a")
+    _, problem = await check_health(applied, "a")
     assert (len(problem), problem[:14], problem.endswith(f"(job {job.job_id})")) == (
         240,
         "PodNotStarting",
         True,
     )
 
-    overdue_ms = conditions.parse_ms(harness.status(SCHEDULER, "a")["overdueTime"])
-    assert harness.reason(SCHEDULER, "a", "Overdue") == "OnTime"
-    harness.pod_ready(ready=False)
-    await harness.broker_status()
-    harness.clock.advance(max(0, overdue_ms - harness.clock.wall_ms()))
-    assert (await check_health(harness, "a"))[0] == "BrokerNotReady"
-    assert harness.reason(SCHEDULER, "a", "Overdue") == "Overdue"
-    harness.reconciler.resync._measure()
+    overdue_ms = conditions.parse_ms(applied.status(SCHEDULER, "a")["overdueTime"])
+    assert applied.reason(SCHEDULER, "a", "Overdue") == "OnTime"
+    applied.pod_ready(ready=False)
+    await applied.broker_status()
+    applied.clock.advance(max(0, overdue_ms - applied.clock.wall_ms()))
+    assert (await check_health(applied, "a"))[0] == "BrokerNotReady"
+    assert applied.reason(SCHEDULER, "a", "Overdue") == "Overdue"
+    applied.reconciler.resync._measure()
     assert (
         'overdue_timestamp_seconds{scheduler="a",scheduler_namespace="shop"}'
-        in harness.ctx.telemetry.text().decode()
+        in applied.ctx.telemetry.text().decode()
     )
 
 

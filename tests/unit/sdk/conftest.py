@@ -6,6 +6,7 @@ import pytest
 
 from anvilmq import Anvil, testing
 from tests.support.faulty_transport import FaultyTransport
+from tests.unit.sdk.flows.sample_jobs import Jobs
 from tests.unit.sdk.harness import SdkHarness
 
 
@@ -40,3 +41,8 @@ def app():
 @pytest.fixture
 def effects():
     return []
+
+
+@pytest.fixture
+def jobs() -> Jobs:
+    return Jobs(strict_payloads=True)

@@ -289,9 +289,8 @@ def test_signal_keeps_its_first_value_and_cannot_pose_as_a_step(store, running):
 
 
 @rule("10.4")
-def test_signals_are_limited(store):
-    job = store.add_one()
-    outcomes = store.batch(*(SendSignal(job, str(n), bytes(64_000)) for n in range(9)))
+def test_signals_are_limited(added, store):
+    outcomes = store.batch(*(SendSignal(added, str(n), bytes(64_000)) for n in range(9)))
     assert [getattr(outcome, "reason", "") for outcome, _ in outcomes[-2:]] == [
         "",
         "CHECKPOINT_LIMIT",

@@ -110,13 +110,12 @@ def test_job_may_call_into_the_group_of_a_caller_that_has_finished(store):
 
 
 @rule("10.8")
-def test_first_outcome_of_a_call_decides_whether_a_retry_repeats_it(store):
-    job = store.add_one()
+def test_first_outcome_of_a_call_decides_whether_a_retry_repeats_it(added, store):
     running = store.start()
     call(store, running, node("child", queue="other"))
     store.settle(fail(store.start("other"), non_retryable=True))
     record(store, running, Kind.CALL, "child", Status.FAILED, turn=1)
     record(store, running, Kind.CALL, "child", Status.DONE, turn=2)
     store.settle(fail(running, non_retryable=True, discarded_failures=("child",)))
-    store.send(RetryJob(job))
+    store.send(RetryJob(added))
     assert store.start("other").name == "child"

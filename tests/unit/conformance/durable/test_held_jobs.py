@@ -73,10 +73,9 @@ def test_second_hold_is_measured_from_its_own_start(store, clock):
 
 @rule("10.14")
 @pytest.mark.parametrize("settles_in_bulk", [True, False])
-def test_completion_names_only_the_input_that_no_wait_received(store, settles_in_bulk):
-    job = store.add_one()
-    store.send(SendSignal(job, "paid"))
-    store.send(SendSignal(job, "usage", message_id="1"))
+def test_completion_names_only_the_input_that_no_wait_received(added, store, settles_in_bulk):
+    store.send(SendSignal(added, "paid"))
+    store.send(SendSignal(added, "usage", message_id="1"))
     running = store.start()
     store.send(
         SaveSteps(
@@ -94,6 +93,6 @@ def test_completion_names_only_the_input_that_no_wait_received(store, settles_in
         )
     )
     if not settles_in_bulk:
-        store.send(SendSignal(job, "usage", message_id="2"))
+        store.send(SendSignal(added, "usage", message_id="2"))
     ((_, effects),) = store.batch(Settle([complete(running)]))
     assert [effect.names for effect in effects if isinstance(effect, InputUnread)] == ["'usage'"]

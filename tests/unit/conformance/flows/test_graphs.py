@@ -55,6 +55,11 @@ def run_until_approval(graph):
     graph.complete("check", {"suspicious": True})
 
 
+@pytest.fixture
+def graph(store):
+    return sales(store)
+
+
 @rule("9.2")
 def test_a_step_waits_for_all_of_its_dependencies(store):
     graph = add_graph(
@@ -85,8 +90,7 @@ def test_nodes_without_a_job_are_never_delivered(store):
 
 
 @rule("9.4")
-def test_a_condition_skips_a_step_without_failing_the_flow(store):
-    graph = sales(store)
+def test_a_condition_skips_a_step_without_failing_the_flow(graph):
     graph.complete("list", {"files": []})
     assert graph.complete("check", {"suspicious": False}) == {"tables": []}
     graph.complete("publish", "done")
@@ -100,8 +104,7 @@ def test_a_condition_skips_a_step_without_failing_the_flow(store):
 
 
 @rule("9.3")
-def test_a_failure_skips_dependents_runs_the_alert_and_fails_the_flow(store):
-    graph = sales(store)
+def test_a_failure_skips_dependents_runs_the_alert_and_fails_the_flow(graph):
     graph.fail("list")
     assert graph.states()["publish"] == "skipped_by_failure"
     graph.complete("alert")
@@ -114,8 +117,7 @@ def test_a_failure_skips_dependents_runs_the_alert_and_fails_the_flow(store):
 
 
 @rule("9.3")
-def test_flow_names_the_cause_of_a_step_that_failed_by_stalling(store):
-    graph = sales(store)
+def test_flow_names_the_cause_of_a_step_that_failed_by_stalling(store, graph):
     while graph.job("list").state != State.FAILED:
         store.stall(store.start())
     graph.complete("alert")
@@ -199,8 +201,7 @@ def test_the_root_omits_results_that_do_not_fit_or_are_not_json(store):
 
 
 @rule("9.6")
-def test_a_loop_limits_parallelism_and_orders_its_results(store):
-    graph = sales(store)
+def test_a_loop_limits_parallelism_and_orders_its_results(store, graph):
     graph.complete("list", {"files": ["a", "b", "c"]})
     first, second = store.claim(5)
     assert graph.job("convert/2").wait.reason is WaitReason.PARALLELISM
@@ -254,8 +255,7 @@ def test_retried_items_are_cancelled_if_their_step_is_then_skipped(store):
 
 
 @rule("9.7")
-def test_a_signal_completes_its_step_and_can_be_repeated(store):
-    graph = sales(store)
+def test_a_signal_completes_its_step_and_can_be_repeated(store, graph):
     run_until_approval(graph)
     wait = graph.job("approve").wait
     assert (wait.reason, wait.steps, wait.until_at_ms) == (
@@ -271,8 +271,7 @@ def test_a_signal_completes_its_step_and_can_be_repeated(store):
 
 
 @rule("9.7")
-def test_the_timeout_starts_with_the_step_and_survives_a_restart(store, clock):
-    graph = sales(store)
+def test_the_timeout_starts_with_the_step_and_survives_a_restart(graph, store, clock):
     clock.advance(5_000)
     run_until_approval(graph)
     timer = protocol.Expires(graph["approve"].number, store.now_ms + 1_000)
@@ -297,8 +296,7 @@ def test_cancelling_roots_in_bulk_cancels_their_steps_in_other_queues(store):
 
 
 @rule("9.9")
-def test_a_retry_keeps_completed_items_and_waits_for_a_new_approval(store):
-    graph = sales(store)
+def test_a_retry_keeps_completed_items_and_waits_for_a_new_approval(store, graph):
     graph.signal("approve")
     graph.complete("list", {"files": ["a", "b"]})
     graph.complete("convert", "A")
@@ -315,8 +313,7 @@ def test_a_retry_keeps_completed_items_and_waits_for_a_new_approval(store):
 
 
 @rule("9.9")
-def test_retrying_a_skipped_step_does_not_bypass_the_approval(store, clock):
-    graph = sales(store)
+def test_retrying_a_skipped_step_does_not_bypass_the_approval(graph, store, clock):
     run_until_approval(graph)
     store.cancel(graph["approve"])
     assert store.send(RetryJob(graph["publish"])).state is State.CANCELLED

@@ -160,8 +160,7 @@ def test_descendants_limit_the_size_of_a_batch(store, monkeypatch):
     ] == [7, 6, 6]
 
 
-def test_action_ignores_a_queue_that_is_created_in_the_same_transaction(store):
-    store.add_one()
+def test_action_ignores_a_queue_that_is_created_in_the_same_transaction(added, store):
     cancel = BulkBatch(BulkAction.CANCEL, JobFilter(states=[State.WAITING]))
     assert store.batch(AddJobs([new_job("new")]), cancel)[1].outcome == BulkResult(1)
 

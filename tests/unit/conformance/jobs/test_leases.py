@@ -78,8 +78,7 @@ def test_every_attempt_has_a_fresh_token(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_active_job_cannot_be_claimed_again(store: StoreDriver) -> None:
-    store.add_one()
+def test_active_job_cannot_be_claimed_again(added, store: StoreDriver) -> None:
     store.start()
     store.clock.advance(3_600_000)
     assert store.claim(worker_id="another") == []
@@ -163,8 +162,7 @@ def test_lost_lease_does_not_affect_other_items(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_progress_and_logs_require_a_valid_lease(store: StoreDriver) -> None:
-    store.add_one()
+def test_progress_and_logs_require_a_valid_lease(added, store: StoreDriver) -> None:
     zombie = store.start()
     store.stall(zombie)
     before = store.rows()
@@ -177,9 +175,8 @@ def test_progress_and_logs_require_a_valid_lease(store: StoreDriver) -> None:
 @rule("1.4")
 @pytest.mark.parametrize("settle", [complete, fail, release])
 def test_repeated_settlement_returns_the_original_result_and_writes_nothing(
-    store: StoreDriver, settle: object
+    added, store: StoreDriver, settle: object
 ) -> None:
-    store.add_one()
     item = settle(store.start())
     first = store.settle_one(item)
     before = store.rows()
@@ -215,8 +212,7 @@ def test_settlement_older_than_ten_attempts_is_rejected(store: StoreDriver) -> N
 
 
 @rule("1.4")
-def test_same_token_with_a_different_outcome_is_rejected(store: StoreDriver) -> None:
-    store.add_one()
+def test_same_token_with_a_different_outcome_is_rejected(added, store: StoreDriver) -> None:
     running = store.start()
     store.settle_one(complete(running))
     assert_lease_lost(store, fail(running))
@@ -233,8 +229,7 @@ def test_complete_and_fail_race_with_one_token_and_one_wins(store: StoreDriver, 
 
 
 @rule("1.4")
-def test_duplicate_settlement_in_one_command_counts_once(store: StoreDriver) -> None:
-    store.add_one()
+def test_duplicate_settlement_in_one_command_counts_once(added, store: StoreDriver) -> None:
     running = store.start()
     assert store.settle(complete(running), complete(running)).states == bytes([State.COMPLETED] * 2)
     assert store.store.counts() == {("mail", State.COMPLETED): 1}
@@ -286,8 +281,7 @@ def test_attempt_that_timed_out_cannot_settle(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_stale_lease_timers_are_ignored(store: StoreDriver) -> None:
-    store.add_one()
+def test_stale_lease_timers_are_ignored(added, store: StoreDriver) -> None:
     running = store.start()
     store.settle_one(complete(running))
     before = store.rows()

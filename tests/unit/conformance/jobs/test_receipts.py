@@ -333,10 +333,9 @@ def test_release_with_the_wrong_job_only_reports_the_holder(store: StoreDriver) 
 
 
 @rule("2.2")
-def test_releasing_or_deleting_a_missing_key_is_not_an_error(store: StoreDriver) -> None:
-    job = store.add_one()
+def test_releasing_or_deleting_a_missing_key_is_not_an_error(added, store: StoreDriver) -> None:
     for queue in (QUEUE, "unknown"):
-        assert store.send(ReleaseReceipt(queue, NAME, "k", job)) == FreedReceipt(False, None)
+        assert store.send(ReleaseReceipt(queue, NAME, "k", added)) == FreedReceipt(False, None)
         assert store.send(DeleteReceipt(queue, NAME, "k")) == FreedReceipt(False, None)
 
 

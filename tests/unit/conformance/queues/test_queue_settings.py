@@ -113,8 +113,7 @@ def test_lower_size_limit_rejects_jobs_and_flows(store, max_jobs):
     assert store.exists(store.add_one())
 
 
-def test_update_with_an_old_revision_is_rejected(store):
-    store.add_one()
+def test_update_with_an_old_revision_is_rejected(added, store):
     revision = controls(store).revision
     assert (
         store.send(replace(configure(max_active=1), if_revision=revision)).outcome
@@ -127,8 +126,7 @@ def test_update_with_an_old_revision_is_rejected(store):
 
 
 @rule("6.7")
-def test_only_the_current_owner_changes_the_settings(store):
-    store.add_one()
+def test_only_the_current_owner_changes_the_settings(added, store):
     apply = ApplyQueue(QUEUE, SETTINGS, owner=OWNER)
     assert store.send(apply).outcome == UpsertOutcome.UPDATED
     before = store.rows()

@@ -142,15 +142,16 @@ def test_flow_with_too_many_waiting_letters_is_deleted_after_its_failed_jobs(sto
 
 @rule("1.22")
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_late_letter_does_not_repeat_a_job_that_a_retry_has_completed(store, full_disk, is_deleted):
-    job = store.add_one()
+def test_late_letter_does_not_repeat_a_job_that_a_retry_has_completed(
+    added, store, full_disk, is_deleted
+):
     fail_all(store)
     full_disk.undo()
-    store.send(RetryJob(job))
+    store.send(RetryJob(added))
     store.settle(complete(store.start()))
     if not is_deleted:
         store.send(AddLetters())
-    store.send(DeleteJob(job))
+    store.send(DeleteJob(added))
     [letter] = store.query(ListJobs(JobFilter("dead"), 5)).jobs
     assert store.send(RedriveJob(JobRef(letter.number, letter.created_ms))).already_retried
 

@@ -7,12 +7,6 @@ import pytest
 from anvilmq import Graph, Job, errors, testing
 from anvilmq.graphs import Concurrency, Template, flow_errors, flow_state, item, param
 from anvilmq_broker.gateway.auth.tokens import Caller
-from tests.unit.sdk.flows.sample_jobs import Jobs
-
-
-@pytest.fixture
-def jobs() -> Jobs:
-    return Jobs(strict_payloads=True)
 
 
 def doubling(jobs, number):

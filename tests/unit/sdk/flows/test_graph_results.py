@@ -6,12 +6,6 @@ import pytest
 
 from anvilmq import Graph, errors, testing
 from anvilmq.graphs import AnyOf, Step, Template, item, param, run_date, run_id, run_time
-from tests.unit.sdk.flows.sample_jobs import Jobs
-
-
-@pytest.fixture
-def jobs():
-    return Jobs(strict_payloads=True)
 
 
 async def state_after(jobs, value, condition):

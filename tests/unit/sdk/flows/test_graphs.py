@@ -14,11 +14,6 @@ from anvilmq.graphs import item, param, run_date
 from tests.unit.sdk.flows.sample_jobs import Jobs, Point
 
 
-@pytest.fixture
-def jobs() -> Jobs:
-    return Jobs(strict_payloads=True)
-
-
 async def test_a_graph_passes_results_waits_for_approval_and_can_be_retried(jobs):
     # The root has the name of a job whose result has another type.
     graph = Graph("total")

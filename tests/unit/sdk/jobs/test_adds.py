@@ -43,6 +43,13 @@ async def failure_of(adding: Adding) -> errors.AnvilError:
     return caught.value
 
 
+@pytest.fixture
+def held(harness):
+    """Provide the harness with its transport on hold."""
+    harness.transport.hold()
+    return harness
+
+
 async def test_concurrent_adds_share_a_frame_in_order(harness: SdkHarness) -> None:
     assert await ids(add(harness, b"a", b"b", b"c")) == await harness.ids()
     assert await harness.payloads() == [b"a", b"b", b"c"]
@@ -50,18 +57,17 @@ async def test_concurrent_adds_share_a_frame_in_order(harness: SdkHarness) -> No
     assert harness.batches[0].atomic == wire.ATOMICITY_PER_ITEM
 
 
-async def test_adds_during_an_in_flight_frame_form_the_next_frame(harness: SdkHarness) -> None:
-    harness.transport.hold()
-    adding = add(harness, b"a")
+async def test_adds_during_an_in_flight_frame_form_the_next_frame(held) -> None:
+    adding = add(held, b"a")
     await run_until_idle()
-    adding += add(harness, b"b", b"c")
+    adding += add(held, b"b", b"c")
     await run_until_idle()
-    assert len(harness.batches) == 1, "only one frame can be in flight"
-    harness.transport.release()
+    assert len(held.batches) == 1, "only one frame can be in flight"
+    held.transport.release()
     await ids(adding)
-    assert [[job.data for job in frame.jobs] for frame in harness.batches] == [[b"a"], [b"b", b"c"]]
-    assert [frame.seq for frame in harness.batches] == [1, 2]
-    assert len(harness.transport.streams) == 1
+    assert [[job.data for job in frame.jobs] for frame in held.batches] == [[b"a"], [b"b", b"c"]]
+    assert [frame.seq for frame in held.batches] == [1, 2]
+    assert len(held.transport.streams) == 1
 
 
 async def test_a_frame_has_at_most_256_jobs(harness: SdkHarness) -> None:
@@ -144,12 +150,11 @@ async def test_reconnect_ends_the_backoff_early(harness: SdkHarness) -> None:
     assert await ids(adding) == await harness.ids()
 
 
-async def test_unacknowledged_add_times_out_as_unknown(harness: SdkHarness) -> None:
-    harness.transport.hold()
-    first, *_ = add(harness, b"a", timeout="5s")
+async def test_unacknowledged_add_times_out_as_unknown(held) -> None:
+    first, *_ = add(held, b"a", timeout="5s")
     await run_until_idle()
-    (second,) = add(harness, b"b", timeout="5s")
-    await harness.advance(5)
+    (second,) = add(held, b"b", timeout="5s")
+    await held.advance(5)
     failures = [await failure_of(first), await failure_of(second)]
     assert [getattr(failure, "outcome", None) for failure in failures] == ["unknown", "not_sent"]
 
@@ -176,27 +181,25 @@ async def test_job_that_times_out_during_overload_is_never_added(harness: SdkHar
     assert harness.client.adds.pending == 0
 
 
-async def test_timed_out_adds_leave_the_backlog(harness: SdkHarness) -> None:
-    harness.transport.hold()
-    adding = add(harness, b"a", timeout="5s")
+async def test_timed_out_adds_leave_the_backlog(held) -> None:
+    adding = add(held, b"a", timeout="5s")
     await run_until_idle()
-    adding += add(harness, b"b", timeout="5s")
-    await harness.advance(5)
+    adding += add(held, b"b", timeout="5s")
+    await held.advance(5)
     await asyncio.gather(*adding, return_exceptions=True)
     await run_until_idle()
-    assert harness.client.adds.pending == 0
+    assert held.client.adds.pending == 0
 
 
-async def test_unresponsive_stream_is_replaced(harness: SdkHarness) -> None:
-    harness.transport.hold()
-    (silent,) = add(harness, b"a", timeout="5s")
+async def test_unresponsive_stream_is_replaced(held) -> None:
+    (silent,) = add(held, b"a", timeout="5s")
     await run_until_idle()
-    (long_timeout,) = add(harness, b"b")
-    await harness.advance(5)
+    (long_timeout,) = add(held, b"b")
+    await held.advance(5)
     await failure_of(silent)
-    harness.transport.release()
-    assert (await long_timeout).id == (await harness.ids())[1]
-    assert len(harness.transport.streams) == 2
+    held.transport.release()
+    assert (await long_timeout).id == (await held.ids())[1]
+    assert len(held.transport.streams) == 2
 
 
 async def test_frame_older_than_the_replay_window_is_not_resent(harness: SdkHarness) -> None:
@@ -297,14 +300,13 @@ async def test_unimplemented_error_is_not_retried(harness: SdkHarness) -> None:
     assert isinstance(await failure_of(adding), errors.Unimplemented)
 
 
-async def test_cancelled_queued_add_is_not_sent(harness: SdkHarness) -> None:
-    harness.transport.hold()
-    first, second, third = *add(harness, b"a"), *(await waiting_behind(harness))
+async def test_cancelled_queued_add_is_not_sent(held) -> None:
+    first, second, third = *add(held, b"a"), *(await waiting_behind(held))
     second.cancel()
     await run_until_idle()
-    harness.transport.release()
+    held.transport.release()
     await ids([first, third])
-    assert await harness.payloads() == [b"a", b"c"]
+    assert await held.payloads() == [b"a", b"c"]
 
 
 async def waiting_behind(harness: SdkHarness) -> list[Adding]:
@@ -315,67 +317,62 @@ async def waiting_behind(harness: SdkHarness) -> list[Adding]:
     return adding
 
 
-async def test_adds_wait_in_order_at_the_job_limit(harness: SdkHarness, max_jobs) -> None:
-    harness.transport.hold()
-    adding = add(harness, *[b"x"] * max_jobs)
+async def test_adds_wait_in_order_at_the_job_limit(held, max_jobs) -> None:
+    adding = add(held, *[b"x"] * max_jobs)
     await run_until_idle()
-    assert harness.client.adds.pending == max_jobs
-    adding += add(harness, b"y", b"z")
+    assert held.client.adds.pending == max_jobs
+    adding += add(held, b"y", b"z")
     await run_until_idle()
-    assert harness.client.adds.pending == max_jobs
-    harness.transport.release()
+    assert held.client.adds.pending == max_jobs
+    held.transport.release()
     await ids(adding)
-    assert (await harness.payloads())[-2:] == [b"y", b"z"]
+    assert (await held.payloads())[-2:] == [b"y", b"z"]
 
 
-async def test_adds_wait_at_the_byte_limit(harness: SdkHarness) -> None:
-    harness.transport.hold()
+async def test_adds_wait_at_the_byte_limit(held) -> None:
     size = 1 << 20
-    adding = add(harness, *[b"x" * size] * (MAX_BYTES // size + 5))
+    adding = add(held, *[b"x" * size] * (MAX_BYTES // size + 5))
     await run_until_idle()
-    assert harness.client.adds.pending <= MAX_BYTES // size
-    harness.transport.release()
+    assert held.client.adds.pending <= MAX_BYTES // size
+    held.transport.release()
     assert len(await ids(adding)) == MAX_BYTES // size + 5
 
 
-async def test_timeout_waiting_for_capacity_is_not_sent(harness: SdkHarness, max_jobs) -> None:
-    harness.transport.hold()
-    adding = add(harness, *[b"x"] * max_jobs)
+async def test_timeout_waiting_for_capacity_is_not_sent(held, max_jobs) -> None:
+    adding = add(held, *[b"x"] * max_jobs)
     await run_until_idle()
-    (late,) = add(harness, b"y", timeout="1s")
-    await harness.advance(1)
+    (late,) = add(held, b"y", timeout="1s")
+    await held.advance(1)
     failure = await failure_of(late)
     assert isinstance(failure, errors.Unavailable)
     assert failure.outcome == "not_sent"
-    harness.transport.release()
+    held.transport.release()
     await ids(adding)
 
 
-async def test_expired_adds_free_capacity(harness: SdkHarness, max_jobs) -> None:
-    harness.transport.hold()
-    adding = add(harness, *[b"x"] * max_jobs, timeout="1s")
+async def test_expired_adds_free_capacity(held, max_jobs) -> None:
+    adding = add(held, *[b"x"] * max_jobs, timeout="1s")
     await run_until_idle()
-    (next_one,) = add(harness, b"y")
-    await harness.advance(1)
+    (next_one,) = add(held, b"y")
+    await held.advance(1)
     await asyncio.gather(*adding, return_exceptions=True)
-    harness.transport.release()
+    held.transport.release()
     await run_until_idle()
     assert (await next_one).id
 
 
-async def test_flush_waits_only_for_earlier_adds(harness: SdkHarness) -> None:
-    harness.transport.hold()
-    adding = add(harness, b"a")
+async def test_flush_waits_only_for_earlier_adds(held) -> None:
+    adding = add(held, b"a")
     await run_until_idle()
-    flushing = asyncio.create_task(harness.app.flush())
+    flushing = asyncio.create_task(held.app.flush())
     await run_until_idle()
-    adding += add(harness, b"b")
+    adding += add(held, b"b")
     await run_until_idle()
     assert not flushing.done()
-    harness.transport.release(one=True)
+    held.transport.release(one=True)
     await flushing
     assert not adding[1].done()
-    harness.transport.release()
+    held.transport.release()
     await ids(adding)
 
 
@@ -394,19 +391,16 @@ async def test_close_flushes_and_closes_the_transport(harness: SdkHarness) -> No
     await ids(adding)
 
 
-async def test_cancelled_close_fails_pending_adds(
-    harness: SdkHarness,
-) -> None:
-    harness.transport.hold()
-    (adding,) = add(harness, b"a")
+async def test_cancelled_close_fails_pending_adds(held) -> None:
+    (adding,) = add(held, b"a")
     await run_until_idle()
-    closing = asyncio.create_task(harness.app.close())
+    closing = asyncio.create_task(held.app.close())
     await run_until_idle()
     assert not closing.done()
     closing.cancel()
     await run_until_idle()
     assert closing.cancelled()
-    assert harness.transport.closed
+    assert held.transport.closed
     assert isinstance(await failure_of(adding), errors.Unavailable)
 
 
@@ -462,13 +456,12 @@ async def test_each_silent_stream_gets_twice_as_long(harness: SdkHarness) -> Non
     assert len(harness.transport.streams) == 4
 
 
-async def test_slow_broker_is_not_sent_the_frame_again(harness: SdkHarness) -> None:
-    harness.transport.hold()
-    adding = add(harness, b"a")
-    await harness.advance(29)
-    harness.transport.release()
-    assert await ids(adding) == await harness.ids()
-    assert len(harness.batches) == 1
+async def test_slow_broker_is_not_sent_the_frame_again(held) -> None:
+    adding = add(held, b"a")
+    await held.advance(29)
+    held.transport.release()
+    assert await ids(adding) == await held.ids()
+    assert len(held.batches) == 1
 
 
 async def test_overloaded_broker_is_not_sent_the_frame_again(harness: SdkHarness) -> None:
