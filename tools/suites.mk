@@ -133,7 +133,7 @@ extras: $(STAMP) ## Install each extra alone with its oldest and newest dependen
 
 test-libsql: $(STAMP) $(LIBSQL) ## Run the conformance, crash, power-cut, backup and compatibility tests on the image's libSQL library
 	@LD_PRELOAD="$(CURDIR)/$(LIBSQL)" ANVILMQ_TEST_DATABASES=libsql $(PYTEST) tests/unit/conformance tests/unit/backup \
-		tests/e2e/disk tests/e2e/processes/storage/test_{backup,damage,full_disk_at_startup}.py \
+		tests/e2e/disk/test_{io_errors,power_cuts}.py tests/e2e/processes/storage/test_{backup,damage,full_disk_at_startup}.py \
 		tests/e2e/processes/test_{group_kills,kill}.py \
 		$(RELEASED_DATA_TESTS) $(ARGS)
 
