@@ -207,8 +207,8 @@ class Runner:
                 if attempt.stub is not None or self._containers is None:
                     await self._simulator.run_pod(attempt, output, timeout_s)
                 else:
-                    with self._running_pods.running(attempt, pod["metadata"]["labels"]):
-                        await self._containers.run(output, volume, timeout_s)
+                    running = self._containers.run(output, volume, timeout_s)
+                    await self._running_pods.run(attempt, pod["metadata"]["labels"], running)
             except TimeoutError:
                 raise pod_ran_out_of_time(cause="") from None
             return output.result(defined.handler)

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Coroutine, Mapping
+from typing import Any, NamedTuple
 
 from anvilmq.app import Anvil
 from anvilmq.context import Job
@@ -29,25 +28,29 @@ class RunningPods:
     def __init__(self, app: Anvil, bundle: Bundle) -> None:
         self._app = app
         self._bundle = bundle
-        self._pods: dict[asyncio.Event, _RunningPod] = {}
+        self._pods: dict[asyncio.Task[None], _RunningPod] = {}
 
-    @contextlib.contextmanager
-    def running(self, attempt: Attempt, labels: Mapping[str, str]) -> Iterator[None]:
-        """Count an attempt's pod as running until the block ends."""
-        terminated = asyncio.Event()
-        self._pods[terminated] = _RunningPod(attempt.path, attempt.job, labels)
+    async def run(
+        self, attempt: Attempt, labels: Mapping[str, str], pod: Coroutine[Any, Any, None]
+    ) -> None:
+        """Run an attempt's pod. As in a cluster, a timeout ends the attempt while its pod stops."""
+        task = asyncio.create_task(pod)
+        self._pods[task] = _RunningPod(attempt.path, attempt.job, labels)
+        task.add_done_callback(self._pods.pop)
         try:
-            yield
-        finally:
-            del self._pods[terminated]
-            terminated.set()
+            await asyncio.shield(task)
+        except asyncio.CancelledError:
+            task.cancel()
+            if attempt.job.cause != "attempt_timeout":
+                await task
+            raise
 
     async def wait_for_predecessors(self, attempt: Attempt, notes: Notes) -> None:
         """Wait until no pod that this attempt follows has outlived its own attempt."""
         job = attempt.job
         leftovers = {
-            terminated: pod
-            for terminated, pod in self._pods.items()
+            task: pod
+            for task, pod in self._pods.items()
             if pod.job.cancelled or pod.job.id == job.id
         }
         if not leftovers:
@@ -56,11 +59,11 @@ class RunningPods:
         for kind, selector in predecessors.find(job, attempt.nodes, unsettled, is_first_pod=False):
             if kind is Kind.SCHEDULER and self._lets_runs_overlap(job.scheduler or ""):
                 continue
-            for terminated, pod in leftovers.items():
-                if not terminated.is_set() and matches(selector, pod.labels):
+            for task, pod in leftovers.items():
+                if not task.done() and matches(selector, pod.labels):
                     reason = "CleanupDeferred" if kind is Kind.CLEANUP else "PodTerminating"
                     notes.report_blocked(reason, f"waiting for a pod of {pod.step} to terminate")
-                    await terminated.wait()
+                    await asyncio.wait([task])
         notes.clear_blocked()
 
     def _lets_runs_overlap(self, name: str) -> bool:
