@@ -25,7 +25,7 @@ KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "2"))
 def test_kills_lose_no_task(tmp_path, journal):
     rng, results = random.Random(42), {}
     with System("anvilmq", tmp_path, broker_transport_options={"lease": "3s"}) as system:
-        # A worker of version 0.3.0 shares the queue, and the two are killed in turn.
+        # A worker of the previous release shares the queue, and the two are killed in turn.
         starters = [
             lambda: system.start_worker("-c", "2"),
             lambda: system.launch_released_worker("-c", "2", "-P", "threads"),

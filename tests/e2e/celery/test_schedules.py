@@ -432,7 +432,7 @@ def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_
         with mock.patch.dict(system.environment, released):
             old = system.start_worker("-c", "1", "-n", "old@test")
         wait_until(lambda: ticks(5))
-        # Only since 0.6.0 does the payload name the worker that stored it.
+        # The payload names the worker that stored it.
         marker = payloads(system, "shop")["every-1"]["in_workers"]
         assert isinstance(marker, str)
         stopped_at = time.time()
