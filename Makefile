@@ -10,7 +10,7 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 
 PYTHON ?= python3
-UV_VERSION := 0.13.9
+UV_VERSION := 0.14.1
 VENV := .venv
 BIN := $(VENV)/bin
 LIBSQL := build/libsqlite3.so.0
@@ -108,7 +108,7 @@ generate: $(STAMP) ## Update the generated code, manifests and reference pages
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.unit.store.query_plans
 
 lock: $(BIN)/uv ## Update requirements.lock (ARGS=--upgrade for newer versions)
-	@$(UV) pip compile pyproject.toml --all-extras --group dev --universal --python-version 3.11 --generate-hashes \
+	@$(UV) pip compile pyproject.toml --all-extras --group dev --universal --python-version 3.14 --generate-hashes \
 		--no-header --no-emit-index-url --quiet --output-file requirements.lock $(ARGS)
 	@echo uv==$(UV_VERSION) | $(UV) pip compile - --generate-hashes --no-header --no-annotate --quiet \
 		--output-file images/build-requirements.lock
@@ -128,8 +128,8 @@ cluster-prerequisites: $(BIN)/python
 	@PYTHONSAFEPATH= $(BIN)/python -m tools.cluster.prerequisites
 
 $(BIN)/python:
-	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
-		|| { echo "error: '$(PYTHON)' is not Python 3.11 or newer; select another interpreter: make PYTHON=python3.12" >&2; exit 1; }
+	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null \
+		|| { echo "error: '$(PYTHON)' is not Python 3.14 or newer; select another interpreter: make PYTHON=python3.14" >&2; exit 1; }
 	@if command -v uv >/dev/null; then exec "$(PYTHON)" -m venv --without-pip $(VENV); fi; \
 	if ! "$(PYTHON)" -c 'import ensurepip' 2>/dev/null && [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
 		echo "installing python3-venv" && apt-get update -qq && $(APT_INSTALL) python3-venv >/dev/null; fi; \
