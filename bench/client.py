@@ -17,7 +17,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent import futures
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -34,7 +33,6 @@ from bench.messages import (
     trace_headers,
 )
 
-T = TypeVar("T")
 _WARM_UP_INFLIGHT = 8
 
 
@@ -263,7 +261,7 @@ def open_tally(config: WorkerConfig) -> Iterator[None]:
 # ------------------------------------------------------------------------------------------ harness
 
 
-def in_daemon_thread(function: Callable[[], T]) -> Awaitable[T]:
+def in_daemon_thread[T](function: Callable[[], T]) -> Awaitable[T]:
     """Call a function that waits for the harness. `asyncio.to_thread` would keep a client that has
     failed alive.
     """

@@ -48,7 +48,12 @@ def run(options: argparse.Namespace) -> report.Result:
     for system in harness.turns("Durable steps", list(cases), options.runs):
         cases[system].runs.append({"rate": _measure(system, options)})
     fastest_peer = list(
-        map(max, cases["dbos-async"].values("rate"), cases["dbos-threads"].values("rate"))
+        map(
+            max,
+            cases["dbos-async"].values("rate"),
+            cases["dbos-threads"].values("rate"),
+            strict=True,
+        )
     )
     for case in cases.values():
         for figures, peer_rate in zip(case.runs, fastest_peer, strict=True):

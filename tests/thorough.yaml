@@ -105,13 +105,13 @@ older-postgres:
 
 lowest:
   tests: The wheel with the lowest supported version of each dependency
-  needs: [Python 3.11 or 3.12]
+  needs: [Python 3.14]
   run:
     - ANVILMQ_TEST_THOROUGH=0 make e2e-lowest
 
 extras:
   tests: Each extra with its oldest and newest dependencies, and the outbox on MySQL
-  needs: [Python 3.11 or 3.12, micromamba]
+  needs: [Python 3.14, micromamba]
   run:
     - make extras
     - $BIN/uv pip install --quiet --python=$BIN/python --no-deps --target=build/mysql-packages pymysql==1.1.2
@@ -300,7 +300,7 @@ ordinary-user:
     - make unit JOBS=0 ARGS=tests/e2e/platforms/test_ordinary_user.py
 
 busy-future:
-  tests: The quick unit tests on Python 3.11 and 3.14, beside four busy processes and five years ahead
+  tests: The quick unit tests on Python 3.14 and 3.15, beside four busy processes and five years ahead
   needs: [a Git clone, a C compiler, micromamba]
   run:
     - >-

@@ -5,7 +5,7 @@ pinned in requirements.lock and is deterministic, so files are compared byte for
 
 protoc adds a check that rejects every runtime older than itself. This script removes it and the
 version comment, because applications must be free to choose their protobuf version. The remaining
-code uses only calls that protobuf 4.25 has, and `make e2e-lowest` runs it on that version.
+code uses only calls that protobuf 6.31 has, and `make e2e-lowest` runs it on that version.
 """
 
 import argparse
@@ -45,9 +45,6 @@ def generate(target: Path) -> None:
         raise SystemExit(status)
     for module in (target / PACKAGE).glob("*_pb2.py"):
         module.write_text(VERSION_CHECK.sub("", module.read_text()))
-        # The generator for Python 3.15 differs only in this annotation.
-        stub = module.with_suffix(".pyi")
-        stub.write_text(stub.read_text().replace("_Optional[bool]", "bool"))
 
 
 def generated(root: Path) -> dict[str, bytes]:

@@ -181,6 +181,9 @@ def declaration(node: ast.ClassDef | Function, *, with_bases: bool = True) -> st
 
     A class shows only those of its fields that its docstring does not list.
     """
+    title = node.name
+    if node.type_params:
+        title += f"[{', '.join(map(ast.unparse, node.type_params))}]"
     if isinstance(node, ast.ClassDef):
         bases = ", ".join(
             name for name in map(ast.unparse, node.bases) if with_bases and name[0] != "_"
@@ -195,14 +198,14 @@ def declaration(node: ast.ClassDef | Function, *, with_bases: bool = True) -> st
                 for item in node.body
                 if isinstance(item, Function) and item.name == "__init__"
             ]
-        head = f"class {node.name}({bases})" if bases else f"class {node.name}"
+        head = f"class {title}({bases})" if bases else f"class {title}"
         return f"{head}:\n" + textwrap.indent("\n".join(lines), "    ") if lines else head
     decorators = [
         f"@{name}\n"
         for name in map(ast.unparse, node.decorator_list)
         if re.search("property|method", name)
     ]
-    head = f"{''.join(decorators)}{'async ' if isinstance(node, ast.AsyncFunctionDef) else ''}def {node.name}("
+    head = f"{''.join(decorators)}{'async ' if isinstance(node, ast.AsyncFunctionDef) else ''}def {title}("
     tail = f") -> {ast.unparse(node.returns)}" if node.returns else ")"
     names = list(parameters(node.args))
     if len(line := head + ", ".join(names) + tail) <= _WIDTH:
@@ -225,7 +228,7 @@ def parameters(arguments: ast.arguments) -> Iterator[str]:
     )
     if arguments.vararg or arguments.kwonlyargs:
         yield f"*{ast.unparse(arguments.vararg) if arguments.vararg else ''}"
-    yield from map(text, arguments.kwonlyargs, arguments.kw_defaults)
+    yield from map(text, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
     if arguments.kwarg:
         yield f"**{ast.unparse(arguments.kwarg)}"
 

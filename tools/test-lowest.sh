@@ -6,8 +6,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 uv=${UV:-uv}
 export VIRTUAL_ENV=$PWD/build/lowest
 
-.venv/bin/python -c 'import sys; sys.exit(sys.version_info >= (3, 13))' || {
-    echo "error: the lowest versions do not install on Python 3.13 or newer; run 'make clean setup PYTHON=python3.11'" >&2
+.venv/bin/python -c 'import sys; sys.exit(sys.version_info >= (3, 15))' || {
+    echo "error: the lowest versions do not install on Python 3.15 or newer; run 'make clean setup PYTHON=python3.14'" >&2
     exit 1
 }
 "$uv" venv --quiet --clear --python .venv/bin/python "$VIRTUAL_ENV"

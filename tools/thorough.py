@@ -91,7 +91,7 @@ def current_commit(checkout: Path) -> str:
         if _git(checkout, "status", "--porcelain"):
             return UNCOMMITTED
         return _git(checkout, "rev-parse", "--short=8", "HEAD")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return UNCOMMITTED  # A source archive has no history.
 
 

@@ -17,7 +17,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-        - {python: "3.11", select: oldest or newest}
+        - {python: "3.14", select: oldest or newest}
         - {python: "3.15", select: newest}
     steps:
     - uses: actions/checkout@v5

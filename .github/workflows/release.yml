@@ -24,7 +24,7 @@ jobs:
     - uses: actions/checkout@v5
     - uses: actions/setup-python@v6
       with:
-        python-version: "3.13"
+        python-version-file: .python-version
     - name: Build and test the image
       run: |
         make e2e-images PYTHON=python ARGS="-k test_run.py"
@@ -49,10 +49,10 @@ jobs:
         fetch-depth: 0
     - uses: actions/setup-python@v6
       with:
-        python-version: "3.13"
+        python-version-file: .python-version
     - uses: actions/setup-node@v5
       with:
-        node-version: 22
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v3
     - name: Check that the tag matches the version
       run: |

@@ -13,11 +13,10 @@ jobs:
   linux:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    continue-on-error: ${{ matrix.python == '3.14' }}
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
     - uses: actions/checkout@v5
       with:
@@ -37,7 +36,7 @@ jobs:
         fetch-depth: 0
     - uses: actions/setup-python@v6
       with:
-        python-version: "3.13"
+        python-version-file: .python-version
     - name: Run the README, the tutorials and the guides
       run: make e2e-docs PYTHON=python
     - if: ${{ !cancelled() }}

@@ -36,10 +36,10 @@ jobs:
         fetch-depth: 0  # Several parts run earlier releases.
     - uses: actions/setup-python@v6
       with:
-        python-version: "3.13"
+        python-version-file: .python-version
     - uses: actions/setup-node@v5
       with:
-        node-version: 22
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v3
     - name: Install Debian's keyring, which mmdebstrap needs on Ubuntu
       run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring

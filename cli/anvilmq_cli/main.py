@@ -92,7 +92,7 @@ def run(
     except _UsageError as error:
         environment.terminal.error(environment.terminal.with_program(_describe_usage_error(error)))
         return exits.USAGE
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         return exits.INTERRUPTED
     except exits.CommandExit as stop:
         if str(stop):

@@ -57,7 +57,7 @@ def _read_all(pem: bytes) -> Iterator[_Certificate]:
     for text in _PEM.findall(pem):
         try:
             yield _read(base64.b64decode(text))
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             continue  # OpenSSL decides whether a file is usable.
 
 

@@ -62,7 +62,7 @@ class ProbeServer:
             head = await reader.readuntil(b"\r\n\r\n")
             request_line, _, _ = head.decode("latin-1").partition("\r\n")
             method, target, _version = request_line.split(" ", 2)
-        except (ValueError, asyncio.LimitOverrunError):
+        except ValueError, asyncio.LimitOverrunError:
             return _encode(400, "malformed request\n")
         if method not in ("GET", "HEAD"):
             return _encode(405, "GET and HEAD only\n")

@@ -83,7 +83,7 @@ def dump(entries: list[Entry]) -> str:
 def _load(text: str) -> Any:
     try:
         return yaml.safe_load(text)
-    except (ValueError, LookupError, AttributeError, TypeError, ArithmeticError, RecursionError):
+    except ValueError, LookupError, AttributeError, TypeError, ArithmeticError, RecursionError:
         # PyYAML does not wrap errors from constructing values, such as an invalid date, an empty
         # !!int or deep nesting.
         raise TokensInvalid(

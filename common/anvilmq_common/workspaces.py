@@ -37,5 +37,5 @@ def parse_use(progress_json: str) -> WorkspaceUse | None:
     """Return the record in a job's progress, or None if it has none."""
     try:
         return msgspec.json.decode(progress_json, type=WorkspaceUse)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None

@@ -53,7 +53,7 @@ def _load(files: Mapping[str, str], stem: str, issuer: _Pair | None, now: dateti
             files.get(f"{stem}.key", "").encode(), password=None
         )
         certificate.verify_directly_issued_by(issuer.certificate if issuer else certificate)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return None
     if (
         not isinstance(key, ec.EllipticCurvePrivateKey)
@@ -92,7 +92,7 @@ def _issue(issuer: _Pair | None, hosts: Sequence[str], now: datetime) -> _Pair:
         .not_valid_before(now - _CLOCK_SKEW)
         .not_valid_after(now + (_LIFETIME if issuer else _CA_LIFETIME))
         .add_extension(x509.BasicConstraints(ca=issuer is None, path_length=None), critical=True)
-        # Python 3.13 verifies strictly, which requires the key usage and both key identifiers.
+        # Python verifies strictly, which requires the key usage and both key identifiers.
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(

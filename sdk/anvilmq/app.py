@@ -6,7 +6,7 @@ import functools
 import inspect
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, ParamSpec, TypeVar, Unpack, cast, overload
+from typing import Any, Unpack, cast, overload
 
 from anvilmq import bulk, durations, queues
 from anvilmq._app.flows import FlowCalls
@@ -46,14 +46,8 @@ from anvilmq.queues import Queue, QueueInfo
 from anvilmq.worker import DEFAULT_MAX_HUNG, Pool, Worker
 from anvilmq_proto.v1 import event_service_pb2, types_pb2
 
-A = TypeVar("A")
-R = TypeVar("R")
-H = TypeVar("H", bound=Hook)
-S = TypeVar("S", bound=StartupHook)
-P = ParamSpec("P")
 
-
-def _require_queue_keyword(job: Callable[P, R]) -> Callable[P, R]:
+def _require_queue_keyword[**P, R](job: Callable[P, R]) -> Callable[P, R]:
     """Raise a helpful error for `@app.job` and `@app.job("orders")` without changing the method's
     signature.
     """
@@ -226,11 +220,11 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     @overload
     def ref(self, queue: str, name: str, **options: Unpack[JobOptions]) -> JobRef[Any, Any]: ...
     @overload
-    def ref(
+    def ref[A](
         self, queue: str, name: str, payload: type[A], **options: Unpack[JobOptions]
     ) -> JobRef[A, Any]: ...
     @overload
-    def ref(
+    def ref[A, R](
         self,
         queue: str,
         name: str,
@@ -275,7 +269,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         declared = None if job.jobless else self.registry.find(job.queue, job.name)
         return declared or self.ref(job.queue, job.name)
 
-    async def add_bulk(
+    async def add_bulk[R](
         self,
         specs: Iterable[Spec[R]],
         *,
@@ -303,7 +297,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         """
         return await bulk.drive(self._bulk(specs, atomic, timeout, on_progress))
 
-    def add_bulk_sync(
+    def add_bulk_sync[R](
         self,
         specs: Iterable[Spec[R]],
         *,
@@ -315,7 +309,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         forbid_on_loop("add_bulk")
         return bulk.drive_sync(self._bulk(specs, atomic, timeout, on_progress))
 
-    def _bulk(
+    def _bulk[R](
         self,
         specs: Iterable[Spec[R]],
         atomic: bool,
@@ -361,7 +355,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
                 )
         self.middleware.append(middleware)
 
-    def on_startup(self, hook: S) -> S:
+    def on_startup[S: StartupHook](self, hook: S) -> S:
         """Register a hook that each worker process runs before it accepts jobs.
 
         Hooks run in registration order. If one raises an exception, the worker does not start.
@@ -388,7 +382,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         )
         return hook
 
-    def on_shutdown(self, hook: H) -> H:
+    def on_shutdown[H: Hook](self, hook: H) -> H:
         """Register a function that each worker process calls after its last job.
 
         Hooks run in reverse registration order, and only if all startup hooks succeeded. Exceptions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Sized
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from anvilmq import errors
 from anvilmq._jobs.specs import Spec, enqueuing, not_a_spec_error
@@ -17,13 +17,11 @@ from anvilmq._transport.routines import drive as drive  # noqa: PLC0414
 from anvilmq._transport.routines import drive_sync as drive_sync  # noqa: PLC0414
 from anvilmq.handles import Handle
 
-R = TypeVar("R")
-
 Progress = Callable[[int, int | None], object]
 """A callback that receives the number of jobs processed and the total, which is None if unknown."""
 
 
-class BulkResult(Generic[R]):
+class BulkResult[R]:
     """The results of a bulk add, in input order.
 
     Indexing or iterating returns a `Handle` for each added job. The result in a `BulkRejected` or
@@ -87,10 +85,10 @@ class BulkResult(Generic[R]):
 
 
 Batch = Reply[BatchResponse]
-Steps = Generator[Batch, BatchResponse, BulkResult[R]]
+type Steps[R] = Generator[Batch, BatchResponse, BulkResult[R]]
 
 
-def steps(
+def steps[R](
     client: Client,
     specs: Iterable[Spec[R]],
     *,
@@ -131,7 +129,7 @@ def steps(
     return result
 
 
-def batches(specs: Iterable[Spec[R]], *, atomic: bool) -> Iterator[list[Spec[R]]]:
+def batches[R](specs: Iterable[Spec[R]], *, atomic: bool) -> Iterator[list[Spec[R]]]:
     """Split specs into batches. Raise ValueError if an atomic add needs more than one."""
     batch: list[Spec[R]] = []
     size = 0

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping
 from datetime import UTC, date, datetime
 from functools import partial
-from typing import Any, Final, TypeVar, cast, overload
+from typing import Any, Final, cast, overload
 
 import msgspec
 
@@ -28,8 +28,6 @@ from anvilmq.flows import Child
 from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest, UpdateJobResponse
-
-V = TypeVar("V")
 
 MAX_PROGRESS_BYTES: Final = 64 << 10
 MAX_LEVEL_BYTES: Final = 16
@@ -368,7 +366,7 @@ class Job(DurableCalls):
     @overload
     async def children(self) -> dict[str, Child[Any]]: ...
     @overload
-    async def children(self, value_type: type[V]) -> dict[str, Child[V]]: ...
+    async def children[V](self, value_type: type[V]) -> dict[str, Child[V]]: ...
     async def children(self, value_type: Any = Any) -> dict[str, Child[Any]]:
         """Fetch this job's direct children.
 
@@ -388,7 +386,7 @@ class Job(DurableCalls):
     @overload
     def children_sync(self) -> dict[str, Child[Any]]: ...
     @overload
-    def children_sync(self, value_type: type[V]) -> dict[str, Child[V]]: ...
+    def children_sync[V](self, value_type: type[V]) -> dict[str, Child[V]]: ...
     def children_sync(self, value_type: Any = Any) -> dict[str, Child[Any]]:
         """Blocking version of `children`, for code that is not running in an event loop."""
         forbid_on_loop("children")

@@ -89,7 +89,7 @@ class EventStream:
         self._codec = app.codec
         self._request = request
         self._unread: deque[pb.Event | Event] = deque()
-        self._responses: AsyncGenerator[pb.WatchEventsResponse, None] | None = None
+        self._responses: AsyncGenerator[pb.WatchEventsResponse] | None = None
         self._reading: asyncio.Future[pb.WatchEventsResponse] | None = None
         self._started = self._closed = False
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -19,8 +19,6 @@ from anvilmq.options import OnFailure
 from anvilmq.tooling import proto_values, retry_plans
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
-
-R = TypeVar("R")
 
 
 class Node(msgspec.Struct, frozen=True):
@@ -91,7 +89,7 @@ class PlannedStep(msgspec.Struct, frozen=True):
     state: State
 
 
-class FlowHandle(Generic[R]):
+class FlowHandle[R]:
     """A reference to a flow. It is safe to use from any thread or event loop.
 
     Attributes:
@@ -277,7 +275,7 @@ class Merged(msgspec.Struct, frozen=True):
     existing: bool
 
 
-class Child(msgspec.Struct, Generic[R], frozen=True):
+class Child[R](msgspec.Struct, frozen=True):
     """A direct child of a job, as returned by `Job.children`.
 
     Attributes:

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Literal, TypeAlias, TypedDict, Unpack
+from typing import Any, Final, Literal, TypedDict, Unpack
 
 import msgspec
 
@@ -421,7 +421,7 @@ def _to_spec(job: JobRef[Any, Any] | Spec[Any], args: Any, options: dict[str, An
     )
 
 
-Shape: TypeAlias = "Step | list[Shape]"
+type Shape = "Step | list[Shape]"
 """The steps whose results make up the result of a `Pipeline`, in the same nesting."""
 
 

@@ -8,7 +8,7 @@ import logging
 import math
 import secrets
 from datetime import datetime
-from typing import Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast
+from typing import Any, Final, Literal, TypedDict, Unpack, cast
 
 import msgspec
 
@@ -27,8 +27,6 @@ from anvilmq.job_info import State as State  # noqa: PLC0414
 from anvilmq.job_info import state_of as state_of  # noqa: PLC0414
 from anvilmq.tooling import job_reasons, proto_values
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
-
-R = TypeVar("R")
 
 _log: Final = logging.getLogger("anvilmq.producer")
 
@@ -111,7 +109,7 @@ class JobChanges(TypedDict, total=False):
     run_at: datetime
 
 
-class Handle(Generic[R]):
+class Handle[R]:
     """A reference to a job. It is safe to use from any thread or event loop.
 
     Attributes:
@@ -443,7 +441,7 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
             raise errors.WaitTimeout(f"job {job_id} is {why or state_of(response.job.state)}")
 
 
-def _read_result(job: types_pb2.Job, ref: JobType[R]) -> R:
+def _read_result[R](job: types_pb2.Job, ref: JobType[R]) -> R:
     if job.state == types_pb2.JOB_STATE_COMPLETED:
         try:
             return _codec.decode(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, Generic, Literal, TypedDict, TypeVar, cast
+from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
 
@@ -28,8 +28,6 @@ __all__ = [
     "ListOptions",
 ]
 
-A = TypeVar("A")
-R = TypeVar("R")
 
 State = Literal[
     "waiting",
@@ -125,7 +123,7 @@ class ErrorGroup(msgspec.Struct, frozen=True):
     names: tuple[str, ...] = ()
 
 
-class JobInfo(Generic[A, R]):
+class JobInfo[A, R]:
     """A snapshot of a stored job. Times are in UTC, and an attribute that does not apply is None.
 
     Attributes:

@@ -8,7 +8,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Final, Literal, Protocol, cast, overload
 
 from anvilmq._codec import type_hints
 from anvilmq._jobs import signatures
@@ -16,11 +16,6 @@ from anvilmq._jobs.specs import JobRef as JobRef  # noqa: PLC0414
 from anvilmq._jobs.specs import Spec as Spec  # noqa: PLC0414
 from anvilmq._producer.protocols import App
 from anvilmq.context import Job
-
-A = TypeVar("A")
-R = TypeVar("R")
-T = TypeVar("T")
-P = ParamSpec("P")
 
 Isolation = Literal["none", "process"]
 ExceptionTypes = type[BaseException] | Sequence[type[BaseException]]
@@ -36,7 +31,7 @@ def check_isolation(isolation: str) -> None:
         raise ValueError(f'isolation must be "none" or "process", got {isolation!r}')
 
 
-class ForeignJob(JobRef[A, R]):
+class ForeignJob[A, R](JobRef[A, R]):
     """A job whose handler is defined in another program."""
 
     def __init__(
@@ -61,7 +56,7 @@ class ForeignJob(JobRef[A, R]):
         return self._result_type
 
 
-class JobDef(JobRef[A, R]):
+class JobDef[A, R](JobRef[A, R]):
     """A job type with a handler, created by the `Anvil.job` decorator.
 
     Attributes:
@@ -149,7 +144,7 @@ class JobDef(JobRef[A, R]):
         return self._annotations[name]
 
 
-class AsyncJob(JobDef[A, R]):
+class AsyncJob[A, R](JobDef[A, R]):
     """A JobDef with an async handler."""
 
     def __call__(self, job: Job, args: A) -> Coroutine[Any, Any, R]:
@@ -157,7 +152,7 @@ class AsyncJob(JobDef[A, R]):
         return cast("Coroutine[Any, Any, R]", self.fn(job, args))
 
 
-class PlainJob(JobDef[A, R]):
+class PlainJob[A, R](JobDef[A, R]):
     """A JobDef with a sync handler, which workers run in a thread."""
 
     def __call__(self, job: Job, args: A) -> R:
@@ -165,7 +160,7 @@ class PlainJob(JobDef[A, R]):
         return cast("R", self.fn(job, args))
 
 
-class ShortJob(JobDef[A, R], Generic[A, R, P, T]):
+class ShortJob[A, R, **P, T](JobDef[A, R]):
     """A JobDef whose handler omits the job, the payload or both."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -178,29 +173,29 @@ class Decorator(Protocol):
 
     # An async handler matches both overloads, so this one must come first.
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[A, R](  # type: ignore[overload-overlap]
         self, fn: Callable[[Job, A], Coroutine[Any, Any, R]], /
     ) -> AsyncJob[A, R]: ...
     @overload
-    def __call__(self, fn: Callable[[Job, A], R], /) -> PlainJob[A, R]: ...
+    def __call__[A, R](self, fn: Callable[[Job, A], R], /) -> PlainJob[A, R]: ...
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[R](  # type: ignore[overload-overlap]
         self, fn: Callable[[Job], Coroutine[Any, Any, R]], /
     ) -> ShortJob[None, R, [Job], Coroutine[Any, Any, R]]: ...
     @overload
-    def __call__(self, fn: Callable[[Job], R], /) -> ShortJob[None, R, [Job], R]: ...
+    def __call__[R](self, fn: Callable[[Job], R], /) -> ShortJob[None, R, [Job], R]: ...
     @overload
-    def __call__(
+    def __call__[A, R](
         self, fn: Callable[[A], Coroutine[Any, Any, R]], /
     ) -> ShortJob[A, R, [A], Coroutine[Any, Any, R]]: ...
     @overload
-    def __call__(self, fn: Callable[[A], R], /) -> ShortJob[A, R, [A], R]: ...
+    def __call__[A, R](self, fn: Callable[[A], R], /) -> ShortJob[A, R, [A], R]: ...
     @overload
-    def __call__(
+    def __call__[R](
         self, fn: Callable[[], Coroutine[Any, Any, R]], /
     ) -> ShortJob[None, R, [], Coroutine[Any, Any, R]]: ...
     @overload
-    def __call__(self, fn: Callable[[], R], /) -> ShortJob[None, R, [], R]: ...
+    def __call__[R](self, fn: Callable[[], R], /) -> ShortJob[None, R, [], R]: ...
 
 
 class Registry:

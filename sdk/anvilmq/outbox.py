@@ -179,7 +179,7 @@ def decode(row: Row) -> types_pb2.JobSpec | None:
         job = types_pb2.JobSpec.FromString(
             row.job[_STAMP.size :] if _written_at_ms(row) else row.job
         )
-    except (DecodeError, TypeError):
+    except DecodeError, TypeError:
         return None
     return job if job.idempotency_key else None
 
@@ -351,9 +351,9 @@ class Relay:
             try:
                 self._send(list(specs.values()), atomic=True)
                 return list(specs), {}
-            except (errors.Unavailable, errors.Unauthenticated):
+            except errors.Unavailable, errors.Unauthenticated:
                 raise
-            except (errors.CallError, ValueError):
+            except errors.CallError, ValueError:
                 pass
         added: list[int] = []
         rejected: dict[Row, errors.CallError] = {}

@@ -23,6 +23,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequen
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, NoReturn, Self, cast
 
+from google.protobuf.message import Message
+
 from anvilmq import durations
 from anvilmq._jobs.attempts import Attempt, AttemptResult
 from anvilmq._jobs.stubs import Reports
@@ -32,7 +34,7 @@ from anvilmq._testing.clock import EngineClock
 from anvilmq._testing.handler_waits import HandlerWaits, waits_for_clock
 from anvilmq._testing.loops import BlockingEnvIo, EnvIo, background_loop
 from anvilmq._testing.manifests import Paths, StubbedManifests
-from anvilmq._transport import Method, Req, Resp, threads
+from anvilmq._transport import Method, threads
 from anvilmq._transport.clock import Clock, ManualClock
 from anvilmq._transport.loopback import InprocBroker, Loopback
 from anvilmq._transport.settings import Settings
@@ -744,7 +746,9 @@ class _DeadlockDetector(Loopback):
         self._running_jobs = running_jobs
         self._progress_marker = progress_marker
 
-    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+    async def unary[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, *, timeout_s: float
+    ) -> Resp:
         if not isinstance(request, wire.WaitJobRequest):
             return await super().unary(method, request, timeout_s=timeout_s)
         call = asyncio.ensure_future(super().unary(method, request, timeout_s=timeout_s))

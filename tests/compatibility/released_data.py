@@ -79,7 +79,7 @@ def without_new_fields(actual, recorded):
             if key in recorded
         }
     if isinstance(actual, list) and len(actual) == len(recorded):
-        return list(map(without_new_fields, actual, recorded))
+        return list(map(without_new_fields, actual, recorded, strict=True))
     return actual
 
 

@@ -75,7 +75,7 @@ class Start:
     """One start of a handler."""
 
     job: Job
-    node: "Node"
+    node: Node
     at: float
     deadline: datetime | None
     has_ended: bool = False

@@ -49,9 +49,6 @@ async def shield(branches):
 
 async def wait_for(branches):
     gathering = asyncio.gather(*(branch() for branch in branches), return_exceptions=True)
-    # On Python 3.11, a cancelled `wait_for` does not retrieve this future's CancelledError, so
-    # asyncio would log it. With `return_exceptions`, the future can have no other exception.
-    gathering.add_done_callback(lambda future: future.exception())
     await asyncio.wait_for(gathering, 3_600)
 
 

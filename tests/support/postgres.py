@@ -70,7 +70,7 @@ class Server:
     If `primary` is given, the new server becomes its synchronous standby.
     """
 
-    def __init__(self, host: str = "127.0.0.1", primary: "Server | None" = None) -> None:
+    def __init__(self, host: str = "127.0.0.1", primary: Server | None = None) -> None:
         self.host = host
         self._binaries = find_binaries()
         self._directory = Path(tempfile.mkdtemp(prefix="anvilmq-pg-"))
@@ -97,7 +97,7 @@ class Server:
         self.start()
         self.execute(f"CREATE ROLE broker LOGIN PASSWORD '{PASSWORD}'")
 
-    def _replicate(self, primary: "Server") -> None:
+    def _replicate(self, primary: Server) -> None:
         source = f"host={primary._directory} port={primary.port} user=admin"
         self._run(
             "pg_basebackup", "-d", source, "--write-recovery-conf", "--checkpoint=fast", "--no-sync"

@@ -6,14 +6,12 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from anvilmq_broker.ipc.remote import REPLICA_DNS_NAME
 from tests.support.broker_process import BrokerProcess
 from tests.support.certificates import self_signed
 from tests.support.waiting import until
-
-T = TypeVar("T")
 
 
 class Replica(BrokerProcess):

@@ -55,7 +55,7 @@ class Shop:
         return response.job_ids[-1]
 
     async def claim(self, queue: str, count: int = 1, **identity: Any) -> list[worker_api.Delivery]:
-        defaults = {
+        defaults: dict[str, Any] = {
             "worker_id": f"{queue}-7d9c5-x2k4q",
             "node": "node-2",
             "sdk": "python",

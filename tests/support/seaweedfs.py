@@ -105,7 +105,7 @@ def _is_writable(client) -> bool:
         if not client.list_buckets()["Buckets"]:
             client.create_bucket(Bucket=BUCKET)
         client.put_object(Bucket=BUCKET, Key="ready", Body=b"ready")
-    except (BotoCoreError, ClientError):
+    except BotoCoreError, ClientError:
         return False
     return True
 

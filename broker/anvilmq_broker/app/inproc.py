@@ -127,7 +127,7 @@ class Inproc:
         requests: AsyncIterator[Message],
         *,
         metadata: Mapping[str, str] | None = None,
-    ) -> AsyncGenerator[Message, None]:
+    ) -> AsyncGenerator[Message]:
         """Call a streaming method and yield its responses. Closing the iterator cancels it."""
         wire = _Channel(requests)
         serving = asyncio.create_task(self.gateway.stream(method, wire, metadata or {}))

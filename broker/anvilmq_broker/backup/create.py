@@ -134,7 +134,7 @@ def _publish(
         location.put(database, on_progress)
         location.read_database(manifest, on_progress)
         location.put(manifest_file, ignore)
-    except (OSError, BackupError):
+    except OSError, BackupError:
         with suppress(OSError):
             location.delete_backup(manifest.name)
         raise

@@ -144,7 +144,7 @@ def _delete_garbled(db: StdlibConnection, table: Table, *, is_damaged: bool) -> 
                 msgspec.msgpack.decode(value)
             if "\0" in encoded.decode() and is_damaged:
                 garbled.append((rowid,))
-        except (ValueError, TypeError, msgspec.DecodeError):
+        except ValueError, TypeError, msgspec.DecodeError:
             garbled.append((rowid,))
     db.execute_many(f"DELETE FROM main.{table.name} WHERE rowid = ?", garbled)
     return bool(garbled)

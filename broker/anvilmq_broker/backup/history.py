@@ -42,7 +42,7 @@ def load(data_dir: Path) -> History:
     """
     try:
         history = msgspec.json.decode((data_dir / _FILE).read_bytes(), type=History)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return History(new_id())
     return msgspec.structs.replace(history, sequence=history.sequence or history.at_ms)
 

@@ -19,7 +19,7 @@ def may_match(run: Run, wanted: EventFilter) -> bool:
         and (wanted.job is None or wanted.job.number in run.jobs[::3])
         and (
             not wanted.jobs
-            or not wanted.jobs.isdisjoint(map(JobRef, run.jobs[::3], run.jobs[1::3]))
+            or not wanted.jobs.isdisjoint(map(JobRef, run.jobs[::3], run.jobs[1::3], strict=True))
         )
         and queue_scope.allowed(run.queue, wanted.allowed)
     )

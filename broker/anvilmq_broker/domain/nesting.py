@@ -1,10 +1,9 @@
 """The limit on the nesting of JSON that the broker interprets: progress, error details, parameters
 and templates.
 
-The depth at which a decoder raises RecursionError depends on the Python version, from about 1,000
-on Python 3.11 to about 10,000 on Python 3.13. Callers therefore check new input here, and also
-handle RecursionError. Stored values are not checked again, so that anything an earlier release
-stored keeps running.
+The depth at which a decoder raises RecursionError depends on the size of the thread's stack.
+Callers therefore check new input here, and also handle RecursionError. Stored values are not
+checked again, so that anything an earlier release stored keeps running.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from itertools import accumulate
 from typing import Final
 
 MAX_DEPTH: Final = 4_096
-TOO_DEEP: Final = f"is nested too deeply; flatten the JSON to at most {MAX_DEPTH} levels (900 on Python 3.11 and 3.12)"
+TOO_DEEP: Final = f"is nested too deeply; flatten the JSON to at most {MAX_DEPTH} levels"
 
 _STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 """Maps each bracket to its effect on the depth, as a signed byte."""

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
+from typing import Final
 
 _SLACK: Final = 1_024
 
 
-class Timers(Generic[K]):
+class Timers[K: Hashable]:
     """Holds one deadline per key. Setting a deadline takes O(log n) time."""
 
     __slots__ = ("_heap", "_order", "deadlines")

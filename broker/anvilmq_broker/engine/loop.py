@@ -389,7 +389,7 @@ class Engine:
                 self._dispatch(batch, iteration, now_ms)
             if batch is not None:
                 self._commit(batch, iteration)
-        except (errors.StorageFull, errors.Constraint, _DispatchError):
+        except errors.StorageFull, errors.Constraint, _DispatchError:
             # PostgreSQL reports a claim's constraint violation only with the next read or the
             # commit.
             if batch is not None:

@@ -90,7 +90,7 @@ class QueueHistory:
         )
         for minute_ms, activity in minutes:
             if (at_ms := minute_ms - minute_ms % step_ms) in steps:
-                steps[at_ms] = list(map(add, steps[at_ms], activity))
+                steps[at_ms] = list(map(add, steps[at_ms], activity, strict=True))
         return [
             _point(at_ms, activity, backlog := backlog + activity[_BACKLOG])
             for at_ms, activity in steps.items()
@@ -104,14 +104,14 @@ class QueueHistory:
         )
         for minute_ms, activity in (*stored, self._current(queue, total)):
             if minute_ms >= start_ms:
-                combined = list(map(add, combined, activity))
+                combined = list(map(add, combined, activity, strict=True))
         return _point(start_ms, combined, total[_BACKLOG])
 
     def _current(self, queue: str, total: Activity) -> tuple[int, Activity]:
         return self._minute_ms, self._since_sample(queue, total)
 
     def _since_sample(self, queue: str, total: Activity) -> Activity:
-        return list(map(sub, total, self._sampled.get(queue, _IDLE)))
+        return list(map(sub, total, self._sampled.get(queue, _IDLE), strict=True))
 
 
 def _point(at_ms: int, activity: Activity, backlog: int) -> QueueMetricPoint:

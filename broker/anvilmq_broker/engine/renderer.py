@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.store.protocol import NOT_RENDERED
-
-T = TypeVar("T")
 
 
 class Renderer:
@@ -29,7 +27,7 @@ class Renderer:
         """Whether the next request will start a task."""
         return self._task is None
 
-    def result(self, key: str, compute: Callable[[], T]) -> T | Rejection:
+    def result[T](self, key: str, compute: Callable[[], T]) -> T | Rejection:
         if self._task is None:
             self._key, self._task = key, self._executor.submit(compute)
         elif key == self._key and self._task.done():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from importlib import metadata
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -33,8 +33,6 @@ from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.overload.usage import Usage
 from anvilmq_broker.gateway.paging import Pages
 from anvilmq_broker.ipc.link import Broker, EngineLost
-
-T = TypeVar("T")
 
 MAX_EXPENSIVE_CALLS: Final = 4
 """Number of expensive commands that one connection can have in the engine, ahead of those of other
@@ -145,7 +143,7 @@ class Context:
         self._sessions += 1
         return self._sessions
 
-    async def submit(
+    async def submit[T](
         self, command: Command | DrainWorker, result_type: type[T], source: str = ""
     ) -> T:
         """Execute a command in the engine and return its result.
@@ -172,7 +170,7 @@ class Context:
             raise not_ready() from None
         return unwrap(outcome, result_type)
 
-    async def long_poll(
+    async def long_poll[T](
         self, poll: Coroutine[Any, Any, T], authorize: Callable[[], None] = lambda: None
     ) -> T:
         """Await a long poll.
@@ -219,7 +217,7 @@ class Context:
             del self._polls[poll]
             poll.cancel()
 
-    async def query(self, query: Query, result_type: type[T]) -> T:
+    async def query[T](self, query: Query, result_type: type[T]) -> T:
         """Run a query in the engine and return its result. Raises Rejected as `submit` does."""
         try:
             result = await self.broker.query(query)
@@ -228,7 +226,7 @@ class Context:
         return unwrap(result, result_type)
 
 
-def unwrap(outcome: object, result_type: type[T]) -> T:
+def unwrap[T](outcome: object, result_type: type[T]) -> T:
     """Return a successful engine result, or raise Rejected if the engine returned a rejection."""
     if isinstance(outcome, result_type):
         return outcome

@@ -7,7 +7,6 @@ optional dependencies.
 from __future__ import annotations
 
 import copy
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -29,8 +28,6 @@ from anvilmq_proto.v1.scheduler_service_pb2 import (
 from anvilmq_proto.v1.types_pb2 import FlowNode
 
 __all__ = ["Rejected", "check_scheduler", "check_template", "preview_schedule", "render_template"]
-
-T = TypeVar("T")
 
 
 def check_template(message: FlowTemplate) -> TemplateSpec:
@@ -77,7 +74,7 @@ def preview_schedule(request: PreviewScheduleRequest, now_ms: int) -> PreviewSch
     return preview_message(request, now_ms)
 
 
-def _unwrap(result: T | Rejection) -> T:
+def _unwrap[T](result: T | Rejection) -> T:
     if isinstance(result, Rejection):
         raise Rejected(result)
     return result

@@ -48,7 +48,7 @@ class Pages:
             if not hmac.compare_digest(mac, self._mac(request, position)):
                 raise page_token_invalid()
             return msgspec.msgpack.decode(position, type=kind)
-        except (binascii.Error, ValueError, msgspec.DecodeError):
+        except binascii.Error, ValueError, msgspec.DecodeError:
             raise page_token_invalid() from None
 
     def _mac(self, request: Message, position: bytes) -> bytes:

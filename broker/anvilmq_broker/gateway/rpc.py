@@ -336,7 +336,7 @@ class Gateway:
             code = error.code
             self._record_rejection(method, error)
             raise
-        except (asyncio.CancelledError, Broken):
+        except asyncio.CancelledError, Broken:
             code = _CANCELLED
             raise
         except Exception:

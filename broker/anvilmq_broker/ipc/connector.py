@@ -74,7 +74,7 @@ class Connector:
                 return await SocketBroker.connect(self._engine_socket)
             except BuildMismatch:
                 raise
-            except (OSError, EngineLost):
+            except OSError, EngineLost:
                 await asyncio.sleep(_LOCAL_RETRY_S)
 
     async def _connect_remote(self, leader: Candidate) -> SocketBroker:

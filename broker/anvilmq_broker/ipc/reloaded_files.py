@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import structlog
 
@@ -25,7 +25,6 @@ log: Final = structlog.get_logger()
 
 _RETRY_S: Final = 30.0
 
-T = TypeVar("T")
 Contents = list[bytes]
 
 
@@ -37,7 +36,7 @@ class Kind(NamedTuple):
     failed_event: str
 
 
-class Reloaded(Generic[T]):
+class Reloaded[T]:
     """A value that is parsed from files. `parse` raises OSError or ValueError if their contents are
     invalid.
 
@@ -113,7 +112,7 @@ class ReloadedFiles:
         self._last_valid = dict(last_valid or {})
         self._watched: dict[str, Reloaded[Any]] = {}
 
-    def watch(
+    def watch[T](
         self, kind: Kind, paths: Sequence[Path], parse: Callable[[Contents], T]
     ) -> Reloaded[T]:
         """Load the files. Raises OSError or ValueError if they are invalid and there is no earlier

@@ -275,7 +275,7 @@ class SocketHub(Hub):
             payloads = peer.splitter.feed(self._buffer[:count])
         except BlockingIOError:
             return
-        except (OSError, link.ProtocolError):
+        except OSError, link.ProtocolError:
             count, payloads = 0, []
         for payload in payloads:
             peer.hold(payload)

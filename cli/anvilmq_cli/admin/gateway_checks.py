@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import ssl
-import sys
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
@@ -58,11 +57,8 @@ def fetch_chain(settings: Settings) -> bytes:
             socket.create_connection((settings.host, port), _HANDSHAKE_TIMEOUT_S) as connection,
             context.wrap_socket(connection, server_hostname=server_name) as secured,
         ):
-            if sys.version_info >= (3, 13):
-                chain = secured.get_unverified_chain()
-            else:
-                chain = [secured.getpeercert(binary_form=True) or b""]
-    except (OSError, ValueError, errors.SettingInvalid):
+            chain = secured.get_unverified_chain()
+    except OSError, ValueError, errors.SettingInvalid:
         return b""  # The connection reports this.
     return "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from operator import attrgetter
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from anvilmq_cli import exits, pb
 from anvilmq_cli.admin.phases import Phases
@@ -20,7 +20,6 @@ from anvilmq_common.platforms import require_posix
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
 
-T = TypeVar("T")
 
 _POLL_S: Final = 0.25
 _Source = Annotated[
@@ -276,7 +275,7 @@ async def maintenance(
     cli.terminal.note(f"maintenance mode is {mode}")
 
 
-async def _with_progress(cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
+async def _with_progress[T](cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
     import asyncio
 
     from anvilmq import errors

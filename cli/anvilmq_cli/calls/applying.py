@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from anvilmq import errors
 from anvilmq.manifests import inline
@@ -20,11 +20,8 @@ if TYPE_CHECKING:
     from anvilmq_cli.context import Cli
     from anvilmq_cli.output.printer import View
 
-T = TypeVar("T")
-M = TypeVar("M", bound="Message")
 
-
-async def apply(
+async def apply[T, M: "Message"](
     cli: Cli,
     entries: Sequence[Entry[T]],
     view: View[M],
@@ -72,7 +69,7 @@ async def apply(
     return exits.for_error(failures[0]) if failures else exits.SUCCESS
 
 
-def _report_rejection(cli: Cli, entry: Entry[T], error: BaseException) -> errors.CallError:
+def _report_rejection[T](cli: Cli, entry: Entry[T], error: BaseException) -> errors.CallError:
     """Print the broker's reason for rejecting an entry, and raise any other error."""
     if isinstance(error, errors.Unavailable) or not isinstance(error, errors.CallError):
         raise error

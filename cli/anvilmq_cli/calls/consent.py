@@ -40,7 +40,7 @@ async def to_warnings(
         warnings = await fetch_warnings()
     except errors.PermissionDenied:
         return True  # A token can be allowed a retry, but not its plan.
-    except (errors.NotFound, errors.FailedPrecondition, errors.AlreadyExists, errors.QueueFull):
+    except errors.NotFound, errors.FailedPrecondition, errors.AlreadyExists, errors.QueueFull:
         return True  # The retry gets the same refusal, and reports it or asks about it.
     for warning in warnings:
         terminal.error(f"warning: {subject}: {warning}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Annotated, Any, Final, Protocol, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final, Protocol, TypedDict
 
 from anvilmq_cli.input.options import option
 
@@ -45,12 +45,7 @@ class Page(Protocol):
     next_page_token: str
 
 
-Q = TypeVar("Q", bound=PageRequest)
-P = TypeVar("P", bound=Page)
-M = TypeVar("M", bound="Message")
-
-
-async def pages(
+async def pages[Q: PageRequest, P: Page](
     call: Callable[[Q], Awaitable[P]],
     request: Q,
     get_items: Callable[[P], Iterable[Any]],
@@ -71,7 +66,7 @@ async def pages(
             return
 
 
-async def fetch_all(
+async def fetch_all[Q: PageRequest, P: Page, M: "Message"](
     call: Callable[[Q], Awaitable[P]],
     request: Q,
     get_items: Callable[[P], Iterable[M]],
@@ -83,7 +78,7 @@ async def fetch_all(
     ]
 
 
-async def print_pages(
+async def print_pages[M: "Message", Q: PageRequest, P: Page](
     listing: Listing[M],
     flags: PageFlags,
     call: Callable[[Q], Awaitable[P]],

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
 from anvilmq.tooling.connection import retry
@@ -12,7 +12,6 @@ from anvilmq.tooling.connection import retry
 if TYPE_CHECKING:
     from anvilmq.tooling.connection import Clock
 
-T = TypeVar("T")
 RETRY_BUDGET_S: Final = 60.0
 
 
@@ -28,7 +27,7 @@ class Retrier:
         self.note = note
         self._has_responded = False
 
-    async def call(self, send: Callable[[], Awaitable[T]], until: float | None = None) -> T:
+    async def call[T](self, send: Callable[[], Awaitable[T]], until: float | None = None) -> T:
         """Call `send` until it succeeds, or raise its last error. `until` sets an earlier monotonic
         deadline.
         """

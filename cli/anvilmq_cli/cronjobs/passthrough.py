@@ -85,7 +85,7 @@ def _split(data: bytes, file_name: str) -> Iterator[tuple[str, list[Manifest]]]:
                 # This text is only copied, so it may be YAML that only kubectl can read.
                 document = documents.skim_if_foreign(document)
             yield text, cronjob_files.parse(document, file_name, [])
-    except (UnicodeError, exits.UsageError):
+    except UnicodeError, exits.UsageError:
         # This reports the error with its position in the whole file.
         cronjob_files.parse(data, file_name, [])
         raise

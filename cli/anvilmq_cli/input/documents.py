@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -17,7 +17,6 @@ from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import files
 from anvilmq_cli.output.terminal import Terminal
 
-T = TypeVar("T")
 _KINDS: Final = ("Broker", "FlowRun", "FlowTemplate", "JobScheduler", "Queue", "WorkerPool")
 _CHECKING_COMMANDS: Final = {
     "FlowTemplate": "anvilmq flow template lint",
@@ -29,7 +28,7 @@ _KIND: Final = re.compile(r"""^kind:[ \t]*["']?(\w*)""", re.MULTILINE)
 _NAME: Final = re.compile(r"""(?:^  |^metadata: \{)name: ["']?([\w.:-]+)""", re.MULTILINE)
 
 
-class Entry(msgspec.Struct, Generic[T], frozen=True):
+class Entry[T](msgspec.Struct, frozen=True):
     """One document of a file.
 
     Attributes:
@@ -54,7 +53,7 @@ class Entry(msgspec.Struct, Generic[T], frozen=True):
         return field_paths.translate(message, self.document)
 
 
-def read(
+def read[T](
     paths: Iterable[str],
     terminal: Terminal,
     convert: Callable[[Any], T],
@@ -114,7 +113,7 @@ def parse(
         raise UsageError("", str(error)) from None
 
 
-def reject_duplicates(
+def reject_duplicates[T](
     entries: list[Entry[T]], kind: str, name_of: Callable[[T], str], *, per_namespace: bool = False
 ) -> list[Entry[T]]:
     """Replace each definition that repeats an earlier name with an error.
@@ -133,7 +132,9 @@ def reject_duplicates(
     return checked
 
 
-def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal) -> list[Entry[T]]:
+def skip_other_resources[T](
+    entries: list[Entry[T]], kind: str, terminal: Terminal
+) -> list[Entry[T]]:
     """Return the entries without the resources that the linter of `kind` does not check.
 
     Each skipped resource gets a note. If the files appear to be meant for another command, all the

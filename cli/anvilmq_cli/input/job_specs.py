@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated, Any, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypedDict
 
 import msgspec
 
@@ -20,8 +20,6 @@ from anvilmq_cli.input.options import option
 
 if TYPE_CHECKING:
     from anvilmq.options import Backoff
-
-T = TypeVar("T")
 
 
 class IdempotencyMode(enum.StrEnum):
@@ -356,7 +354,7 @@ def from_line(line: bytes, queue: str, name: str | None) -> pb.types.JobSpec:
     return _spec(queue, rest, payload)
 
 
-def _decode(line: bytes, type_: type[T]) -> T:
+def _decode[T](line: bytes, type_: type[T]) -> T:
     try:
         return msgspec.json.decode(line, type=type_)
     except msgspec.ValidationError:

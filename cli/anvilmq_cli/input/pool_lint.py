@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from anvilmq.manifests import admission, pitfalls
 from anvilmq.manifests.resources import WORKER_POOL
@@ -10,16 +10,14 @@ from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output.lint_report import Verdict
 
-T = TypeVar("T")
 
-
-def check_pools(entries: list[Entry[T]]) -> tuple[list[Entry[T]], list[Verdict]]:
+def check_pools[T](entries: list[Entry[T]]) -> tuple[list[Entry[T]], list[Verdict]]:
     """Return the entries that are not pools, and a verdict for each pool."""
     others = [entry for entry in entries if entry.kind != WORKER_POOL]
     return others, [_verdict(entry) for entry in entries if entry.kind == WORKER_POOL]
 
 
-def _verdict(entry: Entry[T]) -> Verdict:
+def _verdict[T](entry: Entry[T]) -> Verdict:
     try:
         return Verdict(entry.where, None, _warnings(entry.document), entry.has_file_warning)
     except ManifestError as error:

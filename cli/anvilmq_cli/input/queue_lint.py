@@ -7,12 +7,10 @@ uses is not a mistake in itself, because an application may use it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output.lint_report import Verdict
-
-T = TypeVar("T")
 
 
 class _Use(NamedTuple):
@@ -23,7 +21,7 @@ class _Use(NamedTuple):
     name: str
 
 
-def check_queues(entries: list[Entry[T]]) -> list[Verdict]:
+def check_queues[T](entries: list[Entry[T]]) -> list[Verdict]:
     """Return a warning for each unused Queue that seems to be meant for another queue."""
     uses = [use for entry in entries for use in _uses(entry)]
     queues = [entry for entry in entries if entry.kind == "Queue"]
@@ -58,7 +56,7 @@ def _warning(name: str, use: _Use) -> str:
     )
 
 
-def _uses(entry: Entry[T]) -> list[_Use]:
+def _uses[T](entry: Entry[T]) -> list[_Use]:
     if entry.kind not in ("WorkerPool", "JobScheduler", "FlowTemplate", "Queue"):
         return []
     return [

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from anvilmq.manifests import recreate_policy
 from anvilmq.manifests.resources import FLOW_RUN
 from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output.lint_report import Verdict
 
-T = TypeVar("T")
 
-
-def check_runs(entries: list[Entry[T]]) -> list[Verdict]:
+def check_runs[T](entries: list[Entry[T]]) -> list[Verdict]:
     """Return a verdict for each FlowRun whose policy is misspelled. Kubernetes accepts any."""
     verdicts = []
     for entry in entries:

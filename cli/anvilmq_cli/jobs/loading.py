@@ -136,7 +136,7 @@ class Loader:
                         self._reject(line, problem)
                     await self._send(batch)
                     progress.add(len(batch) + len(invalid))
-        except (errors.AnvilError, asyncio.CancelledError):
+        except errors.AnvilError, asyncio.CancelledError:
             terminal.error(
                 f"stopped: {self.totals.text()} out of {source.count} lines. "
                 "Run the same command to resume without duplicates."

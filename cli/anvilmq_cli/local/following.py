@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import Coroutine, Iterator
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from anvilmq import errors
 from anvilmq.admin import Admin
@@ -18,7 +18,6 @@ from anvilmq_cli.local.approving import Approver
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 
-T = TypeVar("T")
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -54,7 +53,7 @@ class Interrupts:
             for number in _SIGNALS:
                 loop.remove_signal_handler(number)
 
-    async def unless_signalled(self, work: Coroutine[Any, Any, T]) -> T | None:
+    async def unless_signalled[T](self, work: Coroutine[Any, Any, T]) -> T | None:
         """Return the result of `work`, or cancel it and return None at the next signal."""
         self._next.clear()
         task = asyncio.create_task(work)

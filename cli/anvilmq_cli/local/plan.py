@@ -162,7 +162,7 @@ def _stubs(flags: LocalFlags, runnable: Sequence[Step], *, runs_any_template: bo
     for pattern, text in values.pairs("--stub", flags["stub"]).items():
         try:
             result = msgspec.json.decode(text)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             remedy = f"""write null, a number, or a value such as '{pattern}="text"'"""
             raise exits.UsageError(
                 "--stub", f"the result of {pattern} is not JSON; {remedy}"

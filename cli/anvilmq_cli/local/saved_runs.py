@@ -216,7 +216,7 @@ class SavedRuns(contextlib.ExitStack):
         try:
             data = (self.directory / store_id / _RECORD).read_bytes()
             return msgspec.json.decode(data, type=Record)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
 
     def _lock(self, store_id: str) -> bool:
@@ -227,7 +227,7 @@ class SavedRuns(contextlib.ExitStack):
             descriptor = os.open(self.directory / store_id, os.O_RDONLY)
             self.callback(os.close, descriptor)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except (BlockingIOError, FileNotFoundError):
+        except BlockingIOError, FileNotFoundError:
             return False
         self._locked.add(store_id)
         return True

@@ -193,7 +193,7 @@ def _timeline_text(entries: list[timeline.Entry], now_ms: int) -> str:
         for entry in entries
     ]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    return "\n".join("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows)
 
 
 def _timeline_detail(entry: timeline.Entry, now_ms: int) -> str:

@@ -11,7 +11,7 @@ import enum
 import json
 import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -39,11 +39,10 @@ class Format(enum.StrEnum):
         return self in {Format.TABLE, Format.WIDE}
 
 
-M = TypeVar("M", bound="Message")
 _MAX_BUFFERED: Final = 2_000
 
 
-class View(msgspec.Struct, Generic[M], frozen=True):
+class View[M: "Message"](msgspec.Struct, frozen=True):
     """Defines the table columns, detail fields and `-o name` value for a message type."""
 
     columns: Sequence[tables.Column[M]]
@@ -59,7 +58,7 @@ class Printer:
         self._terminal = terminal
         self.format = format
 
-    def one(self, item: M, view: View[M]) -> None:
+    def one[M: Message](self, item: M, view: View[M]) -> None:
         """Print a single resource."""
         match self.format:
             case Format.TABLE | Format.WIDE:
@@ -111,20 +110,20 @@ class Printer:
         else:
             self.message(response)
 
-    def many(self, items: Iterable[M], view: View[M]) -> None:
+    def many[M: Message](self, items: Iterable[M], view: View[M]) -> None:
         """Print a complete list."""
         listing = self.listing(view)
         listing.add(items)
         listing.end("")
 
-    def listing(self, view: View[M], *, detailed: bool = False) -> Listing[M]:
+    def listing[M: Message](self, view: View[M], *, detailed: bool = False) -> Listing[M]:
         """Start a list that is filled one page at a time. With `detailed`, each item's fields
         replace the table.
         """
         return Listing(self, self._terminal, view, detailed=detailed)
 
 
-class Listing(Generic[M]):
+class Listing[M: "Message"]:
     """Prints a paged list. A long one is printed in parts, so that its length does not affect
     memory use.
     """

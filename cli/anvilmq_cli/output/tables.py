@@ -6,7 +6,7 @@ import re
 import shutil
 import unicodedata
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -15,13 +15,12 @@ from anvilmq_cli.output.terminal import escape_controls
 if TYPE_CHECKING:
     from anvilmq_cli.output.terminal import Terminal
 
-M = TypeVar("M")
 _GAP: Final = "   "
 _MIN_COLUMN_WIDTH: Final = 8
 _COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
 
 
-class Column(msgspec.Struct, Generic[M], frozen=True):
+class Column[M](msgspec.Struct, frozen=True):
     """A table column. If `wide` is set, it appears only with `-o wide`."""
 
     title: str
@@ -29,7 +28,7 @@ class Column(msgspec.Struct, Generic[M], frozen=True):
     wide: bool = False
 
 
-class Table(Generic[M]):
+class Table[M]:
     """Prints a header, and then rows in one or more parts. A column widens if a later part needs
     more space.
     """
@@ -53,7 +52,7 @@ class Table(Generic[M]):
         self._ruler = [max(cells, key=width) for cells in zip(*lines, strict=True)]
 
 
-def print_table(terminal: Terminal, columns: Sequence[Column[M]], items: Sequence[M]) -> None:
+def print_table[M](terminal: Terminal, columns: Sequence[Column[M]], items: Sequence[M]) -> None:
     """Print a header and one row per item. If there are no items, print only a note to stderr."""
     if not items:
         terminal.note("no results")

@@ -5,15 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable
 from datetime import datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from anvilmq.tooling import time_text
 from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.output import tables
 from anvilmq_cli.plugin.kubectl import ready_condition
-
-T = TypeVar("T")
 
 _TIME_IN_NAME: Final = re.compile(r"anvilmq-(\d{8}T\d{6}\.\d{3}Z)")
 
@@ -32,7 +30,7 @@ def is_serving(broker: dict[str, Any]) -> bool:
     return ready_condition(broker).get("status") == "True"
 
 
-async def unless_unreachable(cli: Cli, call: Awaitable[T]) -> T | None:
+async def unless_unreachable[T](cli: Cli, call: Awaitable[T]) -> T | None:
     """Return the result of a call to the broker, or None if the broker cannot be reached.
 
     A Broker still reports that it is ready for a moment after its pod has begun to stop.

@@ -153,7 +153,7 @@ async def _execute(
                 waiter.wait,
                 report,
             )
-    except (errors.AnvilError, asyncio.CancelledError):
+    except errors.AnvilError, asyncio.CancelledError:
         if backfill.started:
             remaining = planned[backfill.started :]
             later = (

@@ -143,7 +143,7 @@ class _Server:
                     _check_size(len(body) + len(chunk))
                     self._bytes.take(len(chunk))
                     body += chunk
-        except (TimeoutError, ClientDisconnect):
+        except TimeoutError, ClientDisconnect:
             detail = f"body: did not arrive within {BODY_TIMEOUT_S:g} seconds; repeat the request"
             raise Problem(408, "BODY_TIMEOUT", detail) from None
         return bytes(body)

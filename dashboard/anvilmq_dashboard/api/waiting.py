@@ -53,6 +53,6 @@ async def _find(admin: Admin, job_id: str) -> types_pb2.Job | None:
     request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC)
     try:
         job = (await admin.get_job(request)).job
-    except (errors.NotFound, errors.PermissionDenied):
+    except errors.NotFound, errors.PermissionDenied:
         return None
     return None if job.finished_at_ms else job

@@ -130,4 +130,6 @@ async def logs(
             return None
         return Log(job, path, lines)
 
-    return [log for log in await asyncio.gather(*map(read, jobs, paths)) if log is not None]
+    return [
+        log for log in await asyncio.gather(*map(read, jobs, paths, strict=True)) if log is not None
+    ]

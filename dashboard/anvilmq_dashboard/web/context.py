@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from starlette.exceptions import HTTPException
@@ -19,8 +19,6 @@ from anvilmq_dashboard.web import sign_in
 from anvilmq_dashboard.web.rendering import render
 from anvilmq_dashboard.web.sessions import Session
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
-
-T = TypeVar("T")
 
 _MAX_FORM_BYTES: Final = 1 << 20
 
@@ -47,7 +45,7 @@ class Context:
                 raise HTTPException(413, "The form is too large. Use the command line instead.")
         return parse_qsl(body.decode(errors="replace"), keep_blank_values=True)
 
-    def choice(self, name: str, choices: Mapping[str, T], default: str = "") -> T:
+    def choice[T](self, name: str, choices: Mapping[str, T], default: str = "") -> T:
         """Return the choice that a parameter selects, or reject the request."""
         value = self.param(name) or default
         if value not in choices:

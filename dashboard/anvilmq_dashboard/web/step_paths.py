@@ -18,7 +18,7 @@ async def step_path(context: Context, job: types.Job, loaded: dict[str, types.Jo
         try:
             response = await context.admin.get_job(job_api.GetJobRequest(job_id=parent_id))
             loaded[parent_id] = response.job
-        except (errors.JobNotFound, errors.PermissionDenied):
+        except errors.JobNotFound, errors.PermissionDenied:
             return job.node_key
     return ".".join(
         filter(None, (await step_path(context, loaded[parent_id], loaded), job.node_key))

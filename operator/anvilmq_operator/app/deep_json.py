@@ -18,8 +18,7 @@ class _Decoder(json.JSONDecoder):
         try:
             return super().raw_decode(s, idx)
         except RecursionError:
-            # Since Python 3.12, the C scanner has a fixed depth limit. The Python scanner follows
-            # the recursion limit.
+            # The thread's stack limits the C scanner. The Python one follows the recursion limit.
             fallback: Any = json.JSONDecoder()
             fallback.scan_once = json.scanner.py_make_scanner(fallback)  # type: ignore[attr-defined]
             return json.JSONDecoder.raw_decode(fallback, s, idx)

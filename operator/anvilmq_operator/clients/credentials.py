@@ -48,7 +48,7 @@ def stream_context(configuration: Configuration) -> ssl.SSLContext:
 
 
 def _tls_context(configuration: Configuration) -> ssl.SSLContext:
-    # This verifies the chain and host name. Python 3.13's default context also sets
+    # This verifies the chain and host name. Python's default context also sets
     # VERIFY_X509_STRICT, which rejects the certificates of older clusters because they have no key
     # identifiers.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

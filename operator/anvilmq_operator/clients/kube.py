@@ -14,7 +14,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import urllib3
@@ -33,7 +33,6 @@ TIMEOUT_S: Final = (5, 20)
 BULK_LANE: Final = 10
 BROKER_LANE: Final = 3
 PAGE: Final = 500
-T = TypeVar("T")
 
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 _STRICT: Final = ("fieldValidation", "Strict")
@@ -263,7 +262,7 @@ class Kube:
     async def _call(self, verb: str, path: str, **arguments: Any) -> dict[str, Any]:
         return await self._request(verb, path, _decoded, **arguments)
 
-    async def _request(
+    async def _request[T](
         self, verb: str, path: str, decode: Callable[[bytes], T], **arguments: Any
     ) -> T:
         def blocking() -> T:
@@ -315,7 +314,7 @@ def _as_yaml(manifest: Mapping[str, Any]) -> str:
 def _decoded(data: bytes) -> dict[str, Any]:
     try:
         response = msgspec.json.decode(data or b"{}")
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         # This is slower, but the operator lets it decode objects of any depth.
         response = json.loads(data)
     return response if isinstance(response, dict) else {}

@@ -48,7 +48,7 @@ async def describe(
             described[run_id] = await _describe(brokers, namespace, run_id)
         except errors.NotFound:
             continue
-        except (errors.AnvilError, KubeError):
+        except errors.AnvilError, KubeError:
             break
     return described
 

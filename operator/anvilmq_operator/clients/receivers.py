@@ -145,7 +145,7 @@ def _pause_s(retry_after: str, now_ms: int) -> float:
     except ValueError:
         try:
             date = parsedate_to_datetime(retry_after)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return 0
         seconds = date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now_ms / 1_000
     return max(0, seconds)

@@ -34,5 +34,5 @@ async def _fetch(session: aiohttp.ClientSession, address: str) -> ReplicaReport 
             if response.content_length is None or response.content_length > _MAX_RESPONSE_BYTES:
                 return None
             return msgspec.json.decode(await response.read(), type=ReplicaReport)
-    except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError):
+    except aiohttp.ClientError, TimeoutError, msgspec.DecodeError:
         return None

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 from google.protobuf.message import Message
@@ -25,8 +25,6 @@ AUDIT_USER: Final = "anvilmq-operator"
 """The operator's name in a broker's audit log. People can sign in with the token that it uses."""
 DEADLINE_S: Final = 5.0
 PAGE: Final = 1_000
-T = TypeVar("T")
-Request = TypeVar("Request", bound=Message)
 
 
 class Endpoint(msgspec.Struct, frozen=True):
@@ -64,14 +62,14 @@ class Brokers:
         self._open: dict[str, tuple[Endpoint, Transport]] = {}
         self._opening: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def call(
+    async def call[Request: Message, T](
         self, namespace: str, method: Callable[[Admin, Request], Awaitable[T]], request: Request
     ) -> T:
         """Make one call to the namespace's broker. `method` is a method of Admin."""
         label = request.DESCRIPTOR.name.removesuffix("Request")
         return await self.run(namespace, label, lambda admin: method(admin, request))
 
-    async def run(self, namespace: str, method: str, use: Callable[[Admin], Awaitable[T]]) -> T:
+    async def run[T](self, namespace: str, method: str, use: Callable[[Admin], Awaitable[T]]) -> T:
         """Call `use` with the namespace's client and return the result. `method` labels metrics."""
         try:
             response = await use(await self._admin(namespace))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from anvilmq import errors
 from anvilmq.admin import Admin
@@ -16,7 +16,6 @@ from anvilmq_operator.clients.rpc import Brokers
 
 SLOW_CALL: Final = "SlowCall"
 """The value of `Key.kind` for such a call. The key's name is the method."""
-T = TypeVar("T")
 
 
 @dataclass
@@ -34,7 +33,7 @@ class SlowCalls:
         self._queue = queue
         self._calls: dict[model.Key, _Call] = {}
 
-    def poll(
+    def poll[T](
         self, namespace: str, method: str, purpose: str, use: Callable[[Admin], Awaitable[T]]
     ) -> T | errors.AnvilError | None:
         """Start a call, or return its result once. Return None while it is running.

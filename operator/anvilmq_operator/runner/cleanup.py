@@ -276,7 +276,7 @@ class Cleaner:
             response = await self._app.client.call(
                 scheduler_service_pb2.GetSchedulerResponse, request
             )
-        except (errors.NotFound, errors.PermissionDenied):
+        except errors.NotFound, errors.PermissionDenied:
             return None
         return response.scheduler.spec.concurrency_policy
 
@@ -284,11 +284,11 @@ class Cleaner:
         """Return whether the broker no longer needs the attempt that a Job or pod belongs to."""
         try:
             attempt = AttemptId.of(metadata["labels"])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return False  # Someone has copied or relabelled the object, so it is theirs.
         try:
             return not attempts.is_current(attempt, await self.fetch(attempt.job_id))
-        except (errors.NotFound, errors.InvalidArgument):
+        except errors.NotFound, errors.InvalidArgument:
             return True
         except errors.PermissionDenied as error:
             # A scheduled flow can span pools whose tokens cover different queues.

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import aiohttp
 import structlog
@@ -25,8 +25,6 @@ from anvilmq_operator.runner.deletions import Deletions
 from anvilmq_operator.runner.shared_reads import SharedReads
 from anvilmq_operator.runner.time_limits import time_limit
 from anvilmq_operator.settings import Access
-
-T = TypeVar("T")
 
 RETRY_S: Final = 2.0
 POOL_INTERVAL_S: Final = 0.25
@@ -115,7 +113,7 @@ class Cluster:
                 await event.wait()
         event.clear()
 
-    async def retry_until_available(
+    async def retry_until_available[T](
         self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]
     ) -> T:
         """Repeat a request until the API server or the broker responds. `on_error` receives a

@@ -44,7 +44,7 @@ def is_mounted(request: Http) -> bool:
 def _read_url(secret: str) -> str:
     try:
         check_url(url := Path(pool.headers_directory(secret), "url").read_text("utf-8-sig").strip())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise HandlerFailed(
             f"urlFrom: Secret {secret} must exist, and have an HTTP or HTTPS URL as its key url"
         ) from None

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from anvilmq import errors
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
-
-T = TypeVar("T")
 
 _KEEP_S: Final = 5.0
 
@@ -36,7 +34,7 @@ class SharedReads:
         """Return the monotonic time in seconds."""
         return self._clock.monotonic_ms() / 1_000
 
-    async def read(
+    async def read[T](
         self,
         key: Hashable,
         call: Callable[[], Awaitable[T]],

@@ -192,7 +192,7 @@ class Stopping:
             await self._cleaner.fetch(job_id)
         except errors.NotFound:
             return True
-        except (errors.InvalidArgument, errors.PermissionDenied):
+        except errors.InvalidArgument, errors.PermissionDenied:
             return False
         return False
 

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import TypeVar
 
 from anvilmq.pods.notes import Notes
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.runner.cluster import Cluster
-
-T = TypeVar("T")
 
 
 class Waiter:
@@ -52,7 +49,7 @@ class Waiter:
         else:
             await self._cluster.clock.sleep(seconds)
 
-    async def request(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def request[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Make a call under the queue's semaphore, and repeat it until the API server or the broker
         responds.
         """
@@ -63,7 +60,7 @@ class Waiter:
 
         return await self._cluster.retry_until_available(in_turn, self._on_error)
 
-    async def shared_read(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
+    async def shared_read[T](self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
         """Like `request`, but accept the result of another attempt's call if recent enough."""
         return await self.request(lambda: self._cluster.shared.read(key, call, since=self.since))
 

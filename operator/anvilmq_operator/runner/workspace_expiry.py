@@ -73,7 +73,7 @@ async def _has_expired(
     keep_s = keep_failed_s(owner)
     try:
         run = await cleaner.fetch(scope_id)
-    except (errors.NotFound, errors.InvalidArgument):
+    except errors.NotFound, errors.InvalidArgument:
         # A store ID identifies the broker's database.
         original_store_id = labels.get(attempt.STORE_ID)
         current_store_id = (await cleaner.store_labels()).get(attempt.STORE_ID)

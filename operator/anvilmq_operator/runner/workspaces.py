@@ -11,7 +11,7 @@ import copy
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import structlog
@@ -42,9 +42,6 @@ from anvilmq_proto.v1.worker_service_pb2 import (
     ReportProgressRequest,
     ReportProgressResponse,
 )
-
-T = TypeVar("T")
-Response = TypeVar("Response", bound=Message)
 
 _CLAIM: Final = "PersistentVolumeClaim"
 _LOCKS: Final = weakref.WeakValueDictionary[str, asyncio.Lock]()
@@ -384,7 +381,7 @@ class StepWorkspace:
             try:
                 await self._require_admission(job)
                 return owner, await self._create(render.claim(scope.id, workspace, owner))
-            except (NotReady, KubeError):
+            except NotReady, KubeError:
                 await self._cluster.delete_job(owner["metadata"], "Background")
                 raise
 
@@ -409,12 +406,14 @@ class StepWorkspace:
             cause = pods.without_subject(error.message) + await self.quota_remedy(error)
             raise NotReady(f"cannot create {manifest['kind']} {self._name}: {cause}") from None
 
-    async def _call(self, response_type: type[Response], request: Message) -> Response:
+    async def _call[Response: Message](
+        self, response_type: type[Response], request: Message
+    ) -> Response:
         return await self._retry_until_available(
             lambda: self._app.client.call(response_type, request)
         )
 
-    async def _retry_until_available(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_until_available[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call until the API server or the broker responds, and report the wait as
         blocking the attempt.
 

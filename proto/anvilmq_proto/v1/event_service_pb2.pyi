@@ -113,7 +113,7 @@ class Event(_message.Message):
     result_content_type: str
     custom_id: str
     result_unavailable: bool
-    def __init__(self, cursor: _Optional[str] = ..., kind: _Optional[_Union[EventKind, str]] = ..., at_ms: _Optional[int] = ..., queue: _Optional[str] = ..., job_id: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., previous_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., attempt: _Optional[int] = ..., worker_id: _Optional[str] = ..., group_id: _Optional[str] = ..., flow_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., due_at_ms: _Optional[int] = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., progress_json: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., custom_id: _Optional[str] = ..., result_unavailable: bool = ...) -> None: ...
+    def __init__(self, cursor: _Optional[str] = ..., kind: _Optional[_Union[EventKind, str]] = ..., at_ms: _Optional[int] = ..., queue: _Optional[str] = ..., job_id: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., previous_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., attempt: _Optional[int] = ..., worker_id: _Optional[str] = ..., group_id: _Optional[str] = ..., flow_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., due_at_ms: _Optional[int] = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., progress_json: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., custom_id: _Optional[str] = ..., result_unavailable: _Optional[bool] = ...) -> None: ...
 
 class WatchEventsRequest(_message.Message):
     __slots__ = ("queues", "kinds", "job_id", "flow_id", "scheduler", "cursor", "include_payload", "job_ids")
@@ -133,7 +133,7 @@ class WatchEventsRequest(_message.Message):
     cursor: str
     include_payload: bool
     job_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, queues: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[_Union[EventKind, str]]] = ..., job_id: _Optional[str] = ..., flow_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., cursor: _Optional[str] = ..., include_payload: bool = ..., job_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, queues: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[_Union[EventKind, str]]] = ..., job_id: _Optional[str] = ..., flow_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., cursor: _Optional[str] = ..., include_payload: _Optional[bool] = ..., job_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WatchEventsResponse(_message.Message):
     __slots__ = ("events", "cursor", "gap")
@@ -143,7 +143,7 @@ class WatchEventsResponse(_message.Message):
     events: _containers.RepeatedCompositeFieldContainer[Event]
     cursor: str
     gap: bool
-    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., cursor: _Optional[str] = ..., gap: bool = ...) -> None: ...
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., cursor: _Optional[str] = ..., gap: _Optional[bool] = ...) -> None: ...
 
 class BroadcastRequest(_message.Message):
     __slots__ = ("topic", "messages", "queues", "scopes")

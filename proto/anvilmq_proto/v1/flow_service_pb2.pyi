@@ -89,7 +89,7 @@ class AddFlowMergeRequest(_message.Message):
     job_id: str
     children: _containers.RepeatedCompositeFieldContainer[_types_pb2.FlowNode]
     call: bool
-    def __init__(self, key: _Optional[_Union[AddFlowMergeRequest.KeyTarget, _Mapping]] = ..., lease: _Optional[_Union[_types_pb2.Lease, _Mapping]] = ..., job_id: _Optional[str] = ..., children: _Optional[_Iterable[_Union[_types_pb2.FlowNode, _Mapping]]] = ..., call: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[_Union[AddFlowMergeRequest.KeyTarget, _Mapping]] = ..., lease: _Optional[_Union[_types_pb2.Lease, _Mapping]] = ..., job_id: _Optional[str] = ..., children: _Optional[_Iterable[_Union[_types_pb2.FlowNode, _Mapping]]] = ..., call: _Optional[bool] = ...) -> None: ...
 
 class AddFlowMergeResponse(_message.Message):
     __slots__ = ("flow_id", "target_job_id", "target_state", "children", "existing")
@@ -103,7 +103,7 @@ class AddFlowMergeResponse(_message.Message):
     target_state: _types_pb2.JobState
     children: _containers.RepeatedCompositeFieldContainer[AddedNode]
     existing: bool
-    def __init__(self, flow_id: _Optional[str] = ..., target_job_id: _Optional[str] = ..., target_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., children: _Optional[_Iterable[_Union[AddedNode, _Mapping]]] = ..., existing: bool = ...) -> None: ...
+    def __init__(self, flow_id: _Optional[str] = ..., target_job_id: _Optional[str] = ..., target_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., children: _Optional[_Iterable[_Union[AddedNode, _Mapping]]] = ..., existing: _Optional[bool] = ...) -> None: ...
 
 class GetFlowRequest(_message.Message):
     __slots__ = ("job_id", "from_root", "depth", "max_children", "include_source", "node_only", "subtree_only")
@@ -121,7 +121,7 @@ class GetFlowRequest(_message.Message):
     include_source: bool
     node_only: bool
     subtree_only: bool
-    def __init__(self, job_id: _Optional[str] = ..., from_root: bool = ..., depth: _Optional[int] = ..., max_children: _Optional[int] = ..., include_source: bool = ..., node_only: bool = ..., subtree_only: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., from_root: _Optional[bool] = ..., depth: _Optional[int] = ..., max_children: _Optional[int] = ..., include_source: _Optional[bool] = ..., node_only: _Optional[bool] = ..., subtree_only: _Optional[bool] = ...) -> None: ...
 
 class FlowTree(_message.Message):
     __slots__ = ("job", "children", "truncated", "step", "item_json", "decision", "item_counts")
@@ -139,7 +139,7 @@ class FlowTree(_message.Message):
     item_json: str
     decision: Decision
     item_counts: _types_pb2.JobCounts
-    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: bool = ..., step: _Optional[_Union[StepInfo, _Mapping]] = ..., item_json: _Optional[str] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., item_counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ...) -> None: ...
+    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: _Optional[bool] = ..., step: _Optional[_Union[StepInfo, _Mapping]] = ..., item_json: _Optional[str] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., item_counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ...) -> None: ...
 
 class StepInfo(_message.Message):
     __slots__ = ("kind", "depends_on", "run_if", "optional", "conditional", "parallelism", "signal_timeout_ms", "cleanup", "template", "max_failures", "timeout_ms", "finally_timeout_ms", "queue")
@@ -169,7 +169,7 @@ class StepInfo(_message.Message):
     timeout_ms: int
     finally_timeout_ms: int
     queue: str
-    def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: bool = ..., conditional: bool = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ..., cleanup: bool = ..., template: _Optional[str] = ..., max_failures: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ..., queue: _Optional[str] = ...) -> None: ...
+    def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: _Optional[bool] = ..., conditional: _Optional[bool] = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ..., cleanup: _Optional[bool] = ..., template: _Optional[str] = ..., max_failures: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ..., queue: _Optional[str] = ...) -> None: ...
 
 class GetFlowResponse(_message.Message):
     __slots__ = ("root", "counts", "template", "parameters_json", "defaults_json", "template_version", "run_time")
@@ -205,7 +205,7 @@ class BatchGetFlowsRequest(_message.Message):
     INCLUDE_SOURCE_FIELD_NUMBER: _ClassVar[int]
     flow_ids: _containers.RepeatedScalarFieldContainer[str]
     include_source: bool
-    def __init__(self, flow_ids: _Optional[_Iterable[str]] = ..., include_source: bool = ...) -> None: ...
+    def __init__(self, flow_ids: _Optional[_Iterable[str]] = ..., include_source: _Optional[bool] = ...) -> None: ...
 
 class FlowSummary(_message.Message):
     __slots__ = ("flow_id", "state", "finish_reason", "finish_message", "created_at_ms", "started_at_ms", "finished_at_ms", "counts", "is_graph", "waiting_approvals", "template", "parameters", "defaults", "template_version", "run_time")
@@ -253,7 +253,7 @@ class FlowSummary(_message.Message):
     defaults: _containers.ScalarMap[str, str]
     template_version: str
     run_time: RunTime
-    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., is_graph: bool = ..., waiting_approvals: _Optional[int] = ..., template: _Optional[str] = ..., parameters: _Optional[_Mapping[str, str]] = ..., defaults: _Optional[_Mapping[str, str]] = ..., template_version: _Optional[str] = ..., run_time: _Optional[_Union[RunTime, _Mapping]] = ...) -> None: ...
+    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., is_graph: _Optional[bool] = ..., waiting_approvals: _Optional[int] = ..., template: _Optional[str] = ..., parameters: _Optional[_Mapping[str, str]] = ..., defaults: _Optional[_Mapping[str, str]] = ..., template_version: _Optional[str] = ..., run_time: _Optional[_Union[RunTime, _Mapping]] = ...) -> None: ...
 
 class BatchGetFlowsResponse(_message.Message):
     __slots__ = ("flows",)
@@ -277,7 +277,7 @@ class GetChildrenValuesRequest(_message.Message):
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     skip: int
     limit: int
-    def __init__(self, job_id: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., omit_values: bool = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., skip: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., omit_values: _Optional[bool] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., skip: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class ChildValue(_message.Message):
     __slots__ = ("key", "job_id", "queue", "name", "state", "value", "value_content_type", "finish_reason", "error", "custom_id")
@@ -331,7 +331,7 @@ class ListFlowsRequest(_message.Message):
     awaiting_approval: bool
     created_after_at_ms: int
     created_before_at_ms: int
-    def __init__(self, queue: _Optional[str] = ..., template: _Optional[str] = ..., root_states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., awaiting_approval: bool = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., template: _Optional[str] = ..., root_states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., awaiting_approval: _Optional[bool] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ...) -> None: ...
 
 class ListFlowsResponse(_message.Message):
     __slots__ = ("roots", "next_page_token")
@@ -353,7 +353,7 @@ class ListApprovalsRequest(_message.Message):
     include_data: bool
     page_size: int
     page_token: str
-    def __init__(self, queue: _Optional[str] = ..., job_id: _Optional[str] = ..., include_data: bool = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., job_id: _Optional[str] = ..., include_data: _Optional[bool] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
 
 class Approval(_message.Message):
     __slots__ = ("job_id", "step", "queue", "flow_id", "flow_name", "flow_labels", "started_at_ms", "expires_at_ms", "inputs", "next_steps", "truncated", "item_json")
@@ -388,7 +388,7 @@ class Approval(_message.Message):
     next_steps: _containers.RepeatedCompositeFieldContainer[StepData]
     truncated: bool
     item_json: str
-    def __init__(self, job_id: _Optional[str] = ..., step: _Optional[str] = ..., queue: _Optional[str] = ..., flow_id: _Optional[str] = ..., flow_name: _Optional[str] = ..., flow_labels: _Optional[_Mapping[str, str]] = ..., started_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., inputs: _Optional[_Iterable[_Union[StepData, _Mapping]]] = ..., next_steps: _Optional[_Iterable[_Union[StepData, _Mapping]]] = ..., truncated: bool = ..., item_json: _Optional[str] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., step: _Optional[str] = ..., queue: _Optional[str] = ..., flow_id: _Optional[str] = ..., flow_name: _Optional[str] = ..., flow_labels: _Optional[_Mapping[str, str]] = ..., started_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., inputs: _Optional[_Iterable[_Union[StepData, _Mapping]]] = ..., next_steps: _Optional[_Iterable[_Union[StepData, _Mapping]]] = ..., truncated: _Optional[bool] = ..., item_json: _Optional[str] = ...) -> None: ...
 
 class StepData(_message.Message):
     __slots__ = ("step", "job_id", "state", "data", "content_type", "omitted")
@@ -404,7 +404,7 @@ class StepData(_message.Message):
     data: bytes
     content_type: str
     omitted: bool
-    def __init__(self, step: _Optional[str] = ..., job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., omitted: bool = ...) -> None: ...
+    def __init__(self, step: _Optional[str] = ..., job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., omitted: _Optional[bool] = ...) -> None: ...
 
 class ListApprovalsResponse(_message.Message):
     __slots__ = ("approvals", "next_page_token")
@@ -436,7 +436,7 @@ class Decision(_message.Message):
     approved: bool
     token_name: str
     decided_at_ms: int
-    def __init__(self, approved: bool = ..., token_name: _Optional[str] = ..., decided_at_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, approved: _Optional[bool] = ..., token_name: _Optional[str] = ..., decided_at_ms: _Optional[int] = ...) -> None: ...
 
 class DecideApprovalResponse(_message.Message):
     __slots__ = ("decision", "existing")
@@ -444,7 +444,7 @@ class DecideApprovalResponse(_message.Message):
     EXISTING_FIELD_NUMBER: _ClassVar[int]
     decision: Decision
     existing: bool
-    def __init__(self, decision: _Optional[_Union[Decision, _Mapping]] = ..., existing: bool = ...) -> None: ...
+    def __init__(self, decision: _Optional[_Union[Decision, _Mapping]] = ..., existing: _Optional[bool] = ...) -> None: ...
 
 class RetryFlowRequest(_message.Message):
     __slots__ = ("flow_id", "reset_attempts", "done_step", "done_result_json", "done_steps", "done_results_json", "force")
@@ -469,7 +469,7 @@ class RetryFlowRequest(_message.Message):
     done_steps: _containers.RepeatedScalarFieldContainer[str]
     done_results_json: _containers.ScalarMap[str, str]
     force: bool
-    def __init__(self, flow_id: _Optional[str] = ..., reset_attempts: bool = ..., done_step: _Optional[str] = ..., done_result_json: _Optional[str] = ..., done_steps: _Optional[_Iterable[str]] = ..., done_results_json: _Optional[_Mapping[str, str]] = ..., force: bool = ...) -> None: ...
+    def __init__(self, flow_id: _Optional[str] = ..., reset_attempts: _Optional[bool] = ..., done_step: _Optional[str] = ..., done_result_json: _Optional[str] = ..., done_steps: _Optional[_Iterable[str]] = ..., done_results_json: _Optional[_Mapping[str, str]] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class RetryFlowResponse(_message.Message):
     __slots__ = ("retried_count", "pinned_templates", "later_steps", "warnings", "already_done_steps", "other_failed_steps", "other_failed_count")
@@ -513,7 +513,7 @@ class PlanRetryResponse(_message.Message):
     later_steps: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
     already_done_steps: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, steps: _Optional[_Iterable[_Union[PlannedStep, _Mapping]]] = ..., truncated: bool = ..., retried_count: _Optional[int] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_done_steps: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, steps: _Optional[_Iterable[_Union[PlannedStep, _Mapping]]] = ..., truncated: _Optional[bool] = ..., retried_count: _Optional[int] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_done_steps: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PlannedStep(_message.Message):
     __slots__ = ("job_id", "path", "name", "state", "jobless", "done", "removed", "can_be_done")
@@ -533,7 +533,7 @@ class PlannedStep(_message.Message):
     done: bool
     removed: bool
     can_be_done: bool
-    def __init__(self, job_id: _Optional[str] = ..., path: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., jobless: bool = ..., done: bool = ..., removed: bool = ..., can_be_done: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., path: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., jobless: _Optional[bool] = ..., done: _Optional[bool] = ..., removed: _Optional[bool] = ..., can_be_done: _Optional[bool] = ...) -> None: ...
 
 class CancelFlowRequest(_message.Message):
     __slots__ = ("flow_id", "reason", "force")
@@ -543,7 +543,7 @@ class CancelFlowRequest(_message.Message):
     flow_id: str
     reason: str
     force: bool
-    def __init__(self, flow_id: _Optional[str] = ..., reason: _Optional[str] = ..., force: bool = ...) -> None: ...
+    def __init__(self, flow_id: _Optional[str] = ..., reason: _Optional[str] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class CancelFlowResponse(_message.Message):
     __slots__ = ("cancelled_count", "signalled_count")

@@ -102,7 +102,7 @@ class UpsertFlowTemplateRequest(_message.Message):
     template: FlowTemplate
     dry_run: bool
     adopt: bool
-    def __init__(self, template: _Optional[_Union[FlowTemplate, _Mapping]] = ..., dry_run: bool = ..., adopt: bool = ...) -> None: ...
+    def __init__(self, template: _Optional[_Union[FlowTemplate, _Mapping]] = ..., dry_run: _Optional[bool] = ..., adopt: _Optional[bool] = ...) -> None: ...
 
 class UpsertFlowTemplateResponse(_message.Message):
     __slots__ = ("template", "outcome")
@@ -154,13 +154,13 @@ class DeleteFlowTemplateRequest(_message.Message):
     owner: _types_pb2.Owner
     allow_missing: bool
     force: bool
-    def __init__(self, name: _Optional[str] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., allow_missing: bool = ..., force: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., allow_missing: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class DeleteFlowTemplateResponse(_message.Message):
     __slots__ = ("deleted",)
     DELETED_FIELD_NUMBER: _ClassVar[int]
     deleted: bool
-    def __init__(self, deleted: bool = ...) -> None: ...
+    def __init__(self, deleted: _Optional[bool] = ...) -> None: ...
 
 class RunFlowTemplateRequest(_message.Message):
     __slots__ = ("template", "parameters_json", "run_key", "headers", "dry_run", "expected_spec_hash", "version", "reported_by_caller", "run_time_ms", "time_zone", "repeats_flow_id")
@@ -193,7 +193,7 @@ class RunFlowTemplateRequest(_message.Message):
     run_time_ms: int
     time_zone: str
     repeats_flow_id: str
-    def __init__(self, template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., run_key: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., dry_run: bool = ..., expected_spec_hash: _Optional[str] = ..., version: _Optional[str] = ..., reported_by_caller: bool = ..., run_time_ms: _Optional[int] = ..., time_zone: _Optional[str] = ..., repeats_flow_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., run_key: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., dry_run: _Optional[bool] = ..., expected_spec_hash: _Optional[str] = ..., version: _Optional[str] = ..., reported_by_caller: _Optional[bool] = ..., run_time_ms: _Optional[int] = ..., time_zone: _Optional[str] = ..., repeats_flow_id: _Optional[str] = ...) -> None: ...
 
 class RunFlowTemplateResponse(_message.Message):
     __slots__ = ("flow_id", "existing", "content_hash", "rendered", "warnings")
@@ -207,7 +207,7 @@ class RunFlowTemplateResponse(_message.Message):
     content_hash: str
     rendered: _types_pb2.FlowNode
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, flow_id: _Optional[str] = ..., existing: bool = ..., content_hash: _Optional[str] = ..., rendered: _Optional[_Union[_types_pb2.FlowNode, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, flow_id: _Optional[str] = ..., existing: _Optional[bool] = ..., content_hash: _Optional[str] = ..., rendered: _Optional[_Union[_types_pb2.FlowNode, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TemplateRuns(_message.Message):
     __slots__ = ("unpinned", "outdated", "outdated_spec_hashes", "uncounted", "waiting", "oldest_waiting_job_id")

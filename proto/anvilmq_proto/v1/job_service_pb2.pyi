@@ -35,7 +35,7 @@ class AddJobResponse(_message.Message):
     existing: bool
     matched_by: _types_pb2.MatchedBy
     replaced_job_id: str
-    def __init__(self, job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., existing: bool = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., replaced_job_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., existing: _Optional[bool] = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., replaced_job_id: _Optional[str] = ...) -> None: ...
 
 class AddJobBulkRequest(_message.Message):
     __slots__ = ("jobs", "atomic", "producer_id", "seq")
@@ -61,7 +61,7 @@ class EarlierJob(_message.Message):
     matched_by: _types_pb2.MatchedBy
     state: _types_pb2.JobState
     replaced_job_id: str
-    def __init__(self, index: _Optional[int] = ..., existing: bool = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., replaced_job_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., existing: _Optional[bool] = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., replaced_job_id: _Optional[str] = ...) -> None: ...
 
 class AddJobBulkResponse(_message.Message):
     __slots__ = ("job_ids", "earlier", "errors")
@@ -179,7 +179,7 @@ class JobFilter(_message.Message):
     priority: int
     due_before_at_ms: int
     custom_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: bool = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: bool = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., custom_id: _Optional[str] = ..., prioritized: bool = ..., priority: _Optional[int] = ..., due_before_at_ms: _Optional[int] = ..., custom_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: _Optional[bool] = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: _Optional[bool] = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., custom_id: _Optional[str] = ..., prioritized: _Optional[bool] = ..., priority: _Optional[int] = ..., due_before_at_ms: _Optional[int] = ..., custom_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListJobsRequest(_message.Message):
     __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit", "by_finish_time", "include_previews", "group_errors", "skip", "omit_payloads")
@@ -207,7 +207,7 @@ class ListJobsRequest(_message.Message):
     group_errors: bool
     skip: int
     omit_payloads: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: bool = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: bool = ..., scan_limit: _Optional[int] = ..., by_finish_time: bool = ..., include_previews: bool = ..., group_errors: bool = ..., skip: _Optional[int] = ..., omit_payloads: bool = ...) -> None: ...
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: _Optional[bool] = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: _Optional[bool] = ..., scan_limit: _Optional[int] = ..., by_finish_time: _Optional[bool] = ..., include_previews: _Optional[bool] = ..., group_errors: _Optional[bool] = ..., skip: _Optional[int] = ..., omit_payloads: _Optional[bool] = ...) -> None: ...
 
 class ErrorGroup(_message.Message):
     __slots__ = ("pattern", "failed_count", "retrying_count", "first_at_ms", "last_at_ms", "last_error", "last_job_id", "queues", "names", "messages")
@@ -247,7 +247,7 @@ class ListJobsResponse(_message.Message):
     total_is_capped: bool
     error_groups: _containers.RepeatedCompositeFieldContainer[ErrorGroup]
     skipped: int
-    def __init__(self, jobs: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., total: _Optional[int] = ..., total_is_capped: bool = ..., error_groups: _Optional[_Iterable[_Union[ErrorGroup, _Mapping]]] = ..., skipped: _Optional[int] = ...) -> None: ...
+    def __init__(self, jobs: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., total: _Optional[int] = ..., total_is_capped: _Optional[bool] = ..., error_groups: _Optional[_Iterable[_Union[ErrorGroup, _Mapping]]] = ..., skipped: _Optional[int] = ...) -> None: ...
 
 class WaitJobRequest(_message.Message):
     __slots__ = ("job_id", "wait_ms", "view")
@@ -265,7 +265,7 @@ class WaitJobResponse(_message.Message):
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     job: _types_pb2.Job
     finished: bool
-    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., finished: bool = ...) -> None: ...
+    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., finished: _Optional[bool] = ...) -> None: ...
 
 class ListJobLogsRequest(_message.Message):
     __slots__ = ("job_id", "page_size", "page_token", "skip")
@@ -309,7 +309,7 @@ class UpdateJobRequest(_message.Message):
     run_at_ms: int
     if_revision: int
     lease_token: str
-    def __init__(self, job_id: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., priority: _Optional[int] = ..., lifo: bool = ..., delay_ms: _Optional[int] = ..., run_at_ms: _Optional[int] = ..., if_revision: _Optional[int] = ..., lease_token: _Optional[str] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., priority: _Optional[int] = ..., lifo: _Optional[bool] = ..., delay_ms: _Optional[int] = ..., run_at_ms: _Optional[int] = ..., if_revision: _Optional[int] = ..., lease_token: _Optional[str] = ...) -> None: ...
 
 class UpdateJobResponse(_message.Message):
     __slots__ = ("job",)
@@ -329,7 +329,7 @@ class CancelJobRequest(_message.Message):
     cascade: bool
     force: bool
     handler_removed: bool
-    def __init__(self, job_id: _Optional[str] = ..., reason: _Optional[str] = ..., cascade: bool = ..., force: bool = ..., handler_removed: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., reason: _Optional[str] = ..., cascade: _Optional[bool] = ..., force: _Optional[bool] = ..., handler_removed: _Optional[bool] = ...) -> None: ...
 
 class CancelJobResponse(_message.Message):
     __slots__ = ("state", "signalled", "ended_before")
@@ -339,7 +339,7 @@ class CancelJobResponse(_message.Message):
     state: _types_pb2.JobState
     signalled: bool
     ended_before: bool
-    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: bool = ..., ended_before: bool = ...) -> None: ...
+    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: _Optional[bool] = ..., ended_before: _Optional[bool] = ...) -> None: ...
 
 class RetryJobRequest(_message.Message):
     __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo", "restart", "force")
@@ -357,7 +357,7 @@ class RetryJobRequest(_message.Message):
     lifo: bool
     restart: bool
     force: bool
-    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ..., restart: bool = ..., force: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: _Optional[bool] = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: _Optional[bool] = ..., lifo: _Optional[bool] = ..., restart: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class RetryJobResponse(_message.Message):
     __slots__ = ("state", "later_steps", "pinned_templates", "warnings")
@@ -379,7 +379,7 @@ class RedriveJobRequest(_message.Message):
     job_id: str
     dry_run: bool
     force: bool
-    def __init__(self, job_id: _Optional[str] = ..., dry_run: bool = ..., force: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., dry_run: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class RedriveJobResponse(_message.Message):
     __slots__ = ("job_id", "queue", "state", "later_steps", "warnings", "already_retried")
@@ -395,7 +395,7 @@ class RedriveJobResponse(_message.Message):
     later_steps: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
     already_retried: bool
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried: _Optional[bool] = ...) -> None: ...
 
 class PromoteJobRequest(_message.Message):
     __slots__ = ("job_id",)
@@ -446,7 +446,7 @@ class SignalJobResponse(_message.Message):
     existing: bool
     late: bool
     approval: bool
-    def __init__(self, job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., existing: bool = ..., late: bool = ..., approval: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., existing: _Optional[bool] = ..., late: _Optional[bool] = ..., approval: _Optional[bool] = ...) -> None: ...
 
 class DeleteJobRequest(_message.Message):
     __slots__ = ("job_id", "force", "allow_missing", "keep_for_parent")
@@ -458,7 +458,7 @@ class DeleteJobRequest(_message.Message):
     force: bool
     allow_missing: bool
     keep_for_parent: bool
-    def __init__(self, job_id: _Optional[str] = ..., force: bool = ..., allow_missing: bool = ..., keep_for_parent: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., force: _Optional[bool] = ..., allow_missing: _Optional[bool] = ..., keep_for_parent: _Optional[bool] = ...) -> None: ...
 
 class DeleteJobResponse(_message.Message):
     __slots__ = ("deleted_count",)
@@ -486,7 +486,7 @@ class RetryJobsRequest(_message.Message):
     keep_attempts: bool
     skip_compensated: bool
     include_compensated: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., keep_attempts: bool = ..., skip_compensated: bool = ..., include_compensated: bool = ...) -> None: ...
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., keep_attempts: _Optional[bool] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ...) -> None: ...
 
 class PlannedRun(_message.Message):
     __slots__ = ("flow_id", "name", "run_time_ms", "steps", "step_count", "skip_reason", "time_zone")
@@ -533,7 +533,7 @@ class RetryJobsResponse(_message.Message):
     handled_job_ids: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
     planned_runs: _containers.RepeatedCompositeFieldContainer[PlannedRun]
-    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ...) -> None: ...
+    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ...) -> None: ...
 
 class RedriveJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated", "include_compensated")
@@ -553,7 +553,7 @@ class RedriveJobsRequest(_message.Message):
     failed_in: str
     skip_compensated: bool
     include_compensated: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., failed_in: _Optional[str] = ..., skip_compensated: bool = ..., include_compensated: bool = ...) -> None: ...
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., failed_in: _Optional[str] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ...) -> None: ...
 
 class RedriveJobsResponse(_message.Message):
     __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "already_retried_count")
@@ -582,7 +582,7 @@ class RedriveJobsResponse(_message.Message):
     handled_job_ids: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
     already_retried_count: int
-    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried_count: _Optional[int] = ...) -> None: ...
+    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried_count: _Optional[int] = ...) -> None: ...
 
 class PromoteJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "include_sleeping")
@@ -598,7 +598,7 @@ class PromoteJobsRequest(_message.Message):
     page_token: str
     all_queues: bool
     include_sleeping: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., include_sleeping: bool = ...) -> None: ...
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., include_sleeping: _Optional[bool] = ...) -> None: ...
 
 class PromoteJobsResponse(_message.Message):
     __slots__ = ("promoted_count", "more", "next_page_token")
@@ -608,7 +608,7 @@ class PromoteJobsResponse(_message.Message):
     promoted_count: int
     more: bool
     next_page_token: str
-    def __init__(self, promoted_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
+    def __init__(self, promoted_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class CancelJobsRequest(_message.Message):
     __slots__ = ("filter", "reason", "limit", "dry_run", "page_token", "all_queues", "force")
@@ -626,7 +626,7 @@ class CancelJobsRequest(_message.Message):
     page_token: str
     all_queues: bool
     force: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reason: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., force: bool = ...) -> None: ...
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reason: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class CancelJobsResponse(_message.Message):
     __slots__ = ("cancelled_count", "signalled_count", "more", "next_page_token", "skipped_count")
@@ -640,7 +640,7 @@ class CancelJobsResponse(_message.Message):
     more: bool
     next_page_token: str
     skipped_count: int
-    def __init__(self, cancelled_count: _Optional[int] = ..., signalled_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ...) -> None: ...
+    def __init__(self, cancelled_count: _Optional[int] = ..., signalled_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ...) -> None: ...
 
 class DeleteJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "force")
@@ -656,7 +656,7 @@ class DeleteJobsRequest(_message.Message):
     page_token: str
     all_queues: bool
     force: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., force: bool = ...) -> None: ...
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class DeleteJobsResponse(_message.Message):
     __slots__ = ("deleted_count", "skipped_count", "more", "next_page_token", "skip_reasons")
@@ -677,4 +677,4 @@ class DeleteJobsResponse(_message.Message):
     more: bool
     next_page_token: str
     skip_reasons: _containers.ScalarMap[str, str]
-    def __init__(self, deleted_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    def __init__(self, deleted_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...

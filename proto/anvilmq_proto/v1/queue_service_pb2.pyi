@@ -49,7 +49,7 @@ class QueueConfig(_message.Message):
     dead_letter_queue: str
     dead_letter_job: str
     dead_letter_expired: bool
-    def __init__(self, max_active: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., group_concurrency: _Optional[int] = ..., group_rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., on_group_failure: _Optional[_Union[GroupFailurePolicy, str]] = ..., ordering_delay_ms: _Optional[int] = ..., defaults: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ..., max_completed: _Optional[int] = ..., max_failed: _Optional[int] = ..., max_jobs: _Optional[int] = ..., paused: bool = ..., dead_letter_queue: _Optional[str] = ..., dead_letter_job: _Optional[str] = ..., dead_letter_expired: bool = ...) -> None: ...
+    def __init__(self, max_active: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., group_concurrency: _Optional[int] = ..., group_rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., on_group_failure: _Optional[_Union[GroupFailurePolicy, str]] = ..., ordering_delay_ms: _Optional[int] = ..., defaults: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ..., max_completed: _Optional[int] = ..., max_failed: _Optional[int] = ..., max_jobs: _Optional[int] = ..., paused: _Optional[bool] = ..., dead_letter_queue: _Optional[str] = ..., dead_letter_job: _Optional[str] = ..., dead_letter_expired: _Optional[bool] = ...) -> None: ...
 
 class Queue(_message.Message):
     __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count", "retrying_count", "retrying_count_is_capped", "recent", "prioritized_count", "blocked", "group_wait")
@@ -91,7 +91,7 @@ class Queue(_message.Message):
     prioritized_count: int
     blocked: _types_pb2.Blocked
     group_wait: GroupWait
-    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., retrying_count_is_capped: bool = ..., recent: _Optional[_Union[QueueMetricPoint, _Mapping]] = ..., prioritized_count: _Optional[int] = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ..., group_wait: _Optional[_Union[GroupWait, _Mapping]] = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., retrying_count_is_capped: _Optional[bool] = ..., recent: _Optional[_Union[QueueMetricPoint, _Mapping]] = ..., prioritized_count: _Optional[int] = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ..., group_wait: _Optional[_Union[GroupWait, _Mapping]] = ...) -> None: ...
 
 class QueueTotals(_message.Message):
     __slots__ = ("added", "completed", "failed")
@@ -115,7 +115,7 @@ class ListQueuesRequest(_message.Message):
     page_token: str
     count_due_as_waiting: bool
     names_only: bool
-    def __init__(self, name_prefix: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_due_as_waiting: bool = ..., names_only: bool = ...) -> None: ...
+    def __init__(self, name_prefix: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_due_as_waiting: _Optional[bool] = ..., names_only: _Optional[bool] = ...) -> None: ...
 
 class ListQueuesResponse(_message.Message):
     __slots__ = ("queues", "next_page_token")
@@ -133,7 +133,7 @@ class GetQueueRequest(_message.Message):
     queue: str
     count_due_as_waiting: bool
     count_prioritized: bool
-    def __init__(self, queue: _Optional[str] = ..., count_due_as_waiting: bool = ..., count_prioritized: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., count_due_as_waiting: _Optional[bool] = ..., count_prioritized: _Optional[bool] = ...) -> None: ...
 
 class GetQueueResponse(_message.Message):
     __slots__ = ("queue",)
@@ -169,7 +169,7 @@ class ApplyQueueRequest(_message.Message):
     owner: _types_pb2.Owner
     adopt: bool
     dry_run: bool
-    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., adopt: bool = ..., dry_run: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., adopt: _Optional[bool] = ..., dry_run: _Optional[bool] = ...) -> None: ...
 
 class ApplyQueueResponse(_message.Message):
     __slots__ = ("queue", "outcome")
@@ -191,7 +191,7 @@ class ResetQueueResponse(_message.Message):
     __slots__ = ("changed",)
     CHANGED_FIELD_NUMBER: _ClassVar[int]
     changed: bool
-    def __init__(self, changed: bool = ...) -> None: ...
+    def __init__(self, changed: _Optional[bool] = ...) -> None: ...
 
 class PauseQueueRequest(_message.Message):
     __slots__ = ("queue", "reason")
@@ -225,7 +225,7 @@ class RateLimitForRequest(_message.Message):
     group_id: str
     duration_ms: int
     reset_worker_limits: bool
-    def __init__(self, queue: _Optional[str] = ..., group_id: _Optional[str] = ..., duration_ms: _Optional[int] = ..., reset_worker_limits: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., group_id: _Optional[str] = ..., duration_ms: _Optional[int] = ..., reset_worker_limits: _Optional[bool] = ...) -> None: ...
 
 class RateLimitForResponse(_message.Message):
     __slots__ = ("until_at_ms",)
@@ -249,7 +249,7 @@ class DrainQueueRequest(_message.Message):
     page_token: str
     include_started: bool
     remove_parents: bool
-    def __init__(self, queue: _Optional[str] = ..., include_delayed: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., include_started: bool = ..., remove_parents: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., include_delayed: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., include_started: _Optional[bool] = ..., remove_parents: _Optional[bool] = ...) -> None: ...
 
 class DrainQueueResponse(_message.Message):
     __slots__ = ("removed_count", "more", "next_page_token", "skipped_count", "skip_reasons")
@@ -270,7 +270,7 @@ class DrainQueueResponse(_message.Message):
     next_page_token: str
     skipped_count: int
     skip_reasons: _containers.ScalarMap[str, str]
-    def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    def __init__(self, removed_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class CleanQueueRequest(_message.Message):
     __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token", "include_ids", "prioritized", "remove_parents", "keep_for_parent")
@@ -298,7 +298,7 @@ class CleanQueueRequest(_message.Message):
     prioritized: bool
     remove_parents: bool
     keep_for_parent: bool
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., include_ids: bool = ..., prioritized: bool = ..., remove_parents: bool = ..., keep_for_parent: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., include_ids: _Optional[bool] = ..., prioritized: _Optional[bool] = ..., remove_parents: _Optional[bool] = ..., keep_for_parent: _Optional[bool] = ...) -> None: ...
 
 class CleanQueueResponse(_message.Message):
     __slots__ = ("removed_count", "skipped_count", "more", "next_page_token", "skip_reasons", "removed_ids")
@@ -321,7 +321,7 @@ class CleanQueueResponse(_message.Message):
     next_page_token: str
     skip_reasons: _containers.ScalarMap[str, str]
     removed_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, removed_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., removed_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, removed_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., removed_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ObliterateQueueRequest(_message.Message):
     __slots__ = ("queue", "confirm", "force", "limit", "page_token", "dry_run", "remove_schedulers", "keep_for_parent")
@@ -341,7 +341,7 @@ class ObliterateQueueRequest(_message.Message):
     dry_run: bool
     remove_schedulers: bool
     keep_for_parent: bool
-    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: bool = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ..., dry_run: bool = ..., remove_schedulers: bool = ..., keep_for_parent: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ..., dry_run: _Optional[bool] = ..., remove_schedulers: _Optional[bool] = ..., keep_for_parent: _Optional[bool] = ...) -> None: ...
 
 class ObliterateQueueResponse(_message.Message):
     __slots__ = ("removed_count", "more", "next_page_token")
@@ -351,7 +351,7 @@ class ObliterateQueueResponse(_message.Message):
     removed_count: int
     more: bool
     next_page_token: str
-    def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
+    def __init__(self, removed_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class GetQueueDetailsRequest(_message.Message):
     __slots__ = ("queues", "metrics")
@@ -476,7 +476,7 @@ class ReleaseDeduplicationResponse(_message.Message):
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     released: bool
     job_id: str
-    def __init__(self, released: bool = ..., job_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, released: _Optional[bool] = ..., job_id: _Optional[str] = ...) -> None: ...
 
 class Group(_message.Message):
     __slots__ = ("group_id", "head_job_id", "head_wait", "pending", "active", "oldest_waiting_age_ms", "paused", "halted_by_job_id", "concurrency", "rate_limit")
@@ -500,7 +500,7 @@ class Group(_message.Message):
     halted_by_job_id: str
     concurrency: int
     rate_limit: _types_pb2.RateLimit
-    def __init__(self, group_id: _Optional[str] = ..., head_job_id: _Optional[str] = ..., head_wait: _Optional[_Union[_types_pb2.WaitInfo, _Mapping]] = ..., pending: _Optional[int] = ..., active: _Optional[int] = ..., oldest_waiting_age_ms: _Optional[int] = ..., paused: bool = ..., halted_by_job_id: _Optional[str] = ..., concurrency: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ...) -> None: ...
+    def __init__(self, group_id: _Optional[str] = ..., head_job_id: _Optional[str] = ..., head_wait: _Optional[_Union[_types_pb2.WaitInfo, _Mapping]] = ..., pending: _Optional[int] = ..., active: _Optional[int] = ..., oldest_waiting_age_ms: _Optional[int] = ..., paused: _Optional[bool] = ..., halted_by_job_id: _Optional[str] = ..., concurrency: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
     __slots__ = ("queue", "group_id_prefix", "blocked_only", "page_size", "page_token", "halted_only", "count_only")
@@ -518,7 +518,7 @@ class ListGroupsRequest(_message.Message):
     page_token: str
     halted_only: bool
     count_only: bool
-    def __init__(self, queue: _Optional[str] = ..., group_id_prefix: _Optional[str] = ..., blocked_only: bool = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., halted_only: bool = ..., count_only: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., group_id_prefix: _Optional[str] = ..., blocked_only: _Optional[bool] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., halted_only: _Optional[bool] = ..., count_only: _Optional[bool] = ...) -> None: ...
 
 class ListGroupsResponse(_message.Message):
     __slots__ = ("groups", "next_page_token", "pending_count")

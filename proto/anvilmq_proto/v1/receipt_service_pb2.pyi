@@ -87,7 +87,7 @@ class ReleaseReceiptResponse(_message.Message):
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     released: bool
     job_id: str
-    def __init__(self, released: bool = ..., job_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, released: _Optional[bool] = ..., job_id: _Optional[str] = ...) -> None: ...
 
 class DeleteReceiptRequest(_message.Message):
     __slots__ = ("queue", "name", "idempotency_key")
@@ -105,4 +105,4 @@ class DeleteReceiptResponse(_message.Message):
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     deleted: bool
     job_id: str
-    def __init__(self, deleted: bool = ..., job_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, deleted: _Optional[bool] = ..., job_id: _Optional[str] = ...) -> None: ...

@@ -80,7 +80,7 @@ class GetServerInfoRequest(_message.Message):
     __slots__ = ("include_caller",)
     INCLUDE_CALLER_FIELD_NUMBER: _ClassVar[int]
     include_caller: bool
-    def __init__(self, include_caller: bool = ...) -> None: ...
+    def __init__(self, include_caller: _Optional[bool] = ...) -> None: ...
 
 class GetServerInfoResponse(_message.Message):
     __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver", "caller", "leader", "epoch", "replica", "store_id", "restore_held_at_ms", "restore_origin", "certificates", "gateway_count", "gateway_peak_cpu", "failing_calls")
@@ -130,7 +130,7 @@ class GetServerInfoResponse(_message.Message):
     gateway_count: int
     gateway_peak_cpu: float
     failing_calls: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ..., restore_origin: _Optional[_Union[RestoreOrigin, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., gateway_count: _Optional[int] = ..., gateway_peak_cpu: _Optional[float] = ..., failing_calls: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: _Optional[bool] = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ..., restore_origin: _Optional[_Union[RestoreOrigin, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., gateway_count: _Optional[int] = ..., gateway_peak_cpu: _Optional[float] = ..., failing_calls: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Certificate(_message.Message):
     __slots__ = ("name", "expires_at_ms", "renewal_overdue")
@@ -140,7 +140,7 @@ class Certificate(_message.Message):
     name: str
     expires_at_ms: int
     renewal_overdue: bool
-    def __init__(self, name: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., renewal_overdue: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., renewal_overdue: _Optional[bool] = ...) -> None: ...
 
 class RestoreOrigin(_message.Message):
     __slots__ = ("restored_at_ms", "backup", "backup_at_ms")
@@ -156,7 +156,7 @@ class GetStorageInfoRequest(_message.Message):
     __slots__ = ("skip_counts",)
     SKIP_COUNTS_FIELD_NUMBER: _ClassVar[int]
     skip_counts: bool
-    def __init__(self, skip_counts: bool = ...) -> None: ...
+    def __init__(self, skip_counts: _Optional[bool] = ...) -> None: ...
 
 class GetStorageInfoResponse(_message.Message):
     __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases", "replaced_database_bytes", "disk_full", "waiting_dead_letters")
@@ -209,7 +209,7 @@ class GetStorageInfoResponse(_message.Message):
     replaced_database_bytes: _containers.ScalarMap[str, int]
     disk_full: bool
     waiting_dead_letters: int
-    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ..., replaced_database_bytes: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., waiting_dead_letters: _Optional[int] = ...) -> None: ...
+    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ..., replaced_database_bytes: _Optional[_Mapping[str, int]] = ..., disk_full: _Optional[bool] = ..., waiting_dead_letters: _Optional[int] = ...) -> None: ...
 
 class CreateBackupRequest(_message.Message):
     __slots__ = ("label",)
@@ -287,7 +287,7 @@ class SetMaintenanceRequest(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     reason: str
-    def __init__(self, enabled: bool = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, enabled: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class SetMaintenanceResponse(_message.Message):
     __slots__ = ()
@@ -301,7 +301,7 @@ class ResumeBrokerResponse(_message.Message):
     __slots__ = ("resumed",)
     RESUMED_FIELD_NUMBER: _ClassVar[int]
     resumed: bool
-    def __init__(self, resumed: bool = ...) -> None: ...
+    def __init__(self, resumed: _Optional[bool] = ...) -> None: ...
 
 class Definition(_message.Message):
     __slots__ = ("type", "name", "owner", "last_tick_at_ms", "next_tick_at_ms", "last_job_id", "last_flow_id", "problem_reason", "problem_message", "health", "last_run")
@@ -361,13 +361,13 @@ class ReleaseDefinitionRequest(_message.Message):
     name: str
     owner: _types_pb2.Owner
     await_resource: bool
-    def __init__(self, type: _Optional[_Union[DefinitionType, str]] = ..., name: _Optional[str] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., await_resource: bool = ...) -> None: ...
+    def __init__(self, type: _Optional[_Union[DefinitionType, str]] = ..., name: _Optional[str] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., await_resource: _Optional[bool] = ...) -> None: ...
 
 class ReleaseDefinitionResponse(_message.Message):
     __slots__ = ("released",)
     RELEASED_FIELD_NUMBER: _ClassVar[int]
     released: bool
-    def __init__(self, released: bool = ...) -> None: ...
+    def __init__(self, released: _Optional[bool] = ...) -> None: ...
 
 class RunRecord(_message.Message):
     __slots__ = ("namespace", "name", "uid", "template", "spec_hash", "flow_id", "state", "finish_message", "finished_at_ms", "restored", "kept", "failure_reason", "taken_over_at_ms")
@@ -397,7 +397,7 @@ class RunRecord(_message.Message):
     kept: bool
     failure_reason: str
     taken_over_at_ms: int
-    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., uid: _Optional[str] = ..., template: _Optional[str] = ..., spec_hash: _Optional[str] = ..., flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_message: _Optional[str] = ..., finished_at_ms: _Optional[int] = ..., restored: bool = ..., kept: bool = ..., failure_reason: _Optional[str] = ..., taken_over_at_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., uid: _Optional[str] = ..., template: _Optional[str] = ..., spec_hash: _Optional[str] = ..., flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_message: _Optional[str] = ..., finished_at_ms: _Optional[int] = ..., restored: _Optional[bool] = ..., kept: _Optional[bool] = ..., failure_reason: _Optional[str] = ..., taken_over_at_ms: _Optional[int] = ...) -> None: ...
 
 class ListRunRecordsRequest(_message.Message):
     __slots__ = ("namespace", "name", "page_size", "page_token", "names", "exclude_kept")
@@ -413,7 +413,7 @@ class ListRunRecordsRequest(_message.Message):
     page_token: str
     names: _containers.RepeatedScalarFieldContainer[str]
     exclude_kept: bool
-    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., names: _Optional[_Iterable[str]] = ..., exclude_kept: bool = ...) -> None: ...
+    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., names: _Optional[_Iterable[str]] = ..., exclude_kept: _Optional[bool] = ...) -> None: ...
 
 class ListRunRecordsResponse(_message.Message):
     __slots__ = ("records", "next_page_token")
@@ -431,7 +431,7 @@ class UpdateRunRecordsRequest(_message.Message):
     store: _containers.RepeatedCompositeFieldContainer[RunRecord]
     remove: _containers.RepeatedCompositeFieldContainer[RunRecord]
     replace_kept: bool
-    def __init__(self, store: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., remove: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., replace_kept: bool = ...) -> None: ...
+    def __init__(self, store: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., remove: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., replace_kept: _Optional[bool] = ...) -> None: ...
 
 class UpdateRunRecordsResponse(_message.Message):
     __slots__ = ()
@@ -447,4 +447,4 @@ class ClaimDatabaseResponse(_message.Message):
     __slots__ = ("changed",)
     CHANGED_FIELD_NUMBER: _ClassVar[int]
     changed: bool
-    def __init__(self, changed: bool = ...) -> None: ...
+    def __init__(self, changed: _Optional[bool] = ...) -> None: ...

@@ -308,7 +308,7 @@ class WaitInfo(_message.Message):
     steps: _containers.RepeatedScalarFieldContainer[str]
     unread: _containers.RepeatedScalarFieldContainer[str]
     share_holder_job_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: bool = ..., holder_state: _Optional[_Union[JobState, str]] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., steps: _Optional[_Iterable[str]] = ..., unread: _Optional[_Iterable[str]] = ..., share_holder_job_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: _Optional[bool] = ..., holder_state: _Optional[_Union[JobState, str]] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., steps: _Optional[_Iterable[str]] = ..., unread: _Optional[_Iterable[str]] = ..., share_holder_job_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Backoff(_message.Message):
     __slots__ = ("kind", "delay_ms", "max_delay_ms", "jitter")
@@ -348,7 +348,7 @@ class JobPolicy(_message.Message):
     ignore_handler_limits: bool
     keep_completed: int
     keep_failed: int
-    def __init__(self, max_attempts: _Optional[int] = ..., backoff: _Optional[_Union[Backoff, _Mapping]] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., max_starts: _Optional[int] = ..., retain_completed_ms: _Optional[int] = ..., retain_failed_ms: _Optional[int] = ..., receipt_ttl_ms: _Optional[int] = ..., ignore_handler_limits: bool = ..., keep_completed: _Optional[int] = ..., keep_failed: _Optional[int] = ...) -> None: ...
+    def __init__(self, max_attempts: _Optional[int] = ..., backoff: _Optional[_Union[Backoff, _Mapping]] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., max_starts: _Optional[int] = ..., retain_completed_ms: _Optional[int] = ..., retain_failed_ms: _Optional[int] = ..., receipt_ttl_ms: _Optional[int] = ..., ignore_handler_limits: _Optional[bool] = ..., keep_completed: _Optional[int] = ..., keep_failed: _Optional[int] = ...) -> None: ...
 
 class Deduplication(_message.Message):
     __slots__ = ("id", "mode", "ttl_ms")
@@ -428,7 +428,7 @@ class JobSpec(_message.Message):
     history: JobHistory
     call_digest: bytes
     match_key_only: bool
-    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., deduplication: _Optional[_Union[Deduplication, _Mapping]] = ..., lifo: bool = ..., run_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expires_after_ms: _Optional[int] = ..., custom_id: _Optional[str] = ..., history: _Optional[_Union[JobHistory, _Mapping]] = ..., call_digest: _Optional[bytes] = ..., match_key_only: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., deduplication: _Optional[_Union[Deduplication, _Mapping]] = ..., lifo: _Optional[bool] = ..., run_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expires_after_ms: _Optional[int] = ..., custom_id: _Optional[str] = ..., history: _Optional[_Union[JobHistory, _Mapping]] = ..., call_digest: _Optional[bytes] = ..., match_key_only: _Optional[bool] = ...) -> None: ...
 
 class FlowNode(_message.Message):
     __slots__ = ("job", "children", "key", "on_failure", "graph", "template", "call_digest")
@@ -479,7 +479,7 @@ class Graph(_message.Message):
     finally_timeout_ms: int
     match_key_only: bool
     result_json: str
-    def __init__(self, steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., name: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., finally_steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ..., match_key_only: bool = ..., result_json: _Optional[str] = ...) -> None: ...
+    def __init__(self, steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., name: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., finally_steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ..., match_key_only: _Optional[bool] = ..., result_json: _Optional[str] = ...) -> None: ...
 
 class TemplateRef(_message.Message):
     __slots__ = ("name", "parameters_json")
@@ -513,7 +513,7 @@ class Step(_message.Message):
     optional: bool
     template: TemplateRef
     max_failures: int
-    def __init__(self, name: _Optional[str] = ..., job: _Optional[_Union[JobSpec, _Mapping]] = ..., signal: _Optional[_Union[StepSignal, _Mapping]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., when: _Optional[_Union[StepCondition, _Mapping]] = ..., for_each_json: _Optional[str] = ..., parallelism: _Optional[int] = ..., optional: bool = ..., template: _Optional[_Union[TemplateRef, _Mapping]] = ..., max_failures: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., job: _Optional[_Union[JobSpec, _Mapping]] = ..., signal: _Optional[_Union[StepSignal, _Mapping]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., when: _Optional[_Union[StepCondition, _Mapping]] = ..., for_each_json: _Optional[str] = ..., parallelism: _Optional[int] = ..., optional: _Optional[bool] = ..., template: _Optional[_Union[TemplateRef, _Mapping]] = ..., max_failures: _Optional[int] = ...) -> None: ...
 
 class StepSignal(_message.Message):
     __slots__ = ("timeout_ms",)
@@ -575,7 +575,7 @@ class Attempt(_message.Message):
     outcome: AttemptOutcome
     error: JobError
     handler_returned: bool
-    def __init__(self, number: _Optional[int] = ..., worker_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., outcome: _Optional[_Union[AttemptOutcome, str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., handler_returned: bool = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., worker_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., outcome: _Optional[_Union[AttemptOutcome, str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., handler_returned: _Optional[bool] = ...) -> None: ...
 
 class FailedTry(_message.Message):
     __slots__ = ("started_at_ms", "ended_at_ms", "error")
@@ -629,7 +629,7 @@ class Checkpoint(_message.Message):
     failed_tries: _containers.RepeatedCompositeFieldContainer[FailedTry]
     abandoned: bool
     required_after_turn: int
-    def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., sequence: _Optional[int] = ..., signals: _Optional[_Iterable[str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., tries: _Optional[int] = ..., failed_tries: _Optional[_Iterable[_Union[FailedTry, _Mapping]]] = ..., abandoned: bool = ..., required_after_turn: _Optional[int] = ...) -> None: ...
+    def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., sequence: _Optional[int] = ..., signals: _Optional[_Iterable[str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., tries: _Optional[int] = ..., failed_tries: _Optional[_Iterable[_Union[FailedTry, _Mapping]]] = ..., abandoned: _Optional[bool] = ..., required_after_turn: _Optional[int] = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "in_restart_grace", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "jobless", "waiting_approvals", "checkpoints", "blocked")
@@ -751,7 +751,7 @@ class Job(_message.Message):
     waiting_approvals: int
     checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
     blocked: Blocked
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., in_restart_grace: bool = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., jobless: bool = ..., waiting_approvals: _Optional[int] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., in_restart_grace: _Optional[bool] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: _Optional[bool] = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., jobless: _Optional[bool] = ..., waiting_approvals: _Optional[int] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ...) -> None: ...
 
 class Blocked(_message.Message):
     __slots__ = ("reason", "message", "job_id", "since_at_ms")
@@ -830,7 +830,7 @@ class Owner(_message.Message):
     retain: bool
     restored: bool
     waiting: bool
-    def __init__(self, kind: _Optional[str] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., uid: _Optional[str] = ..., generation: _Optional[int] = ..., spec_hash: _Optional[str] = ..., manager: _Optional[str] = ..., retain: bool = ..., restored: bool = ..., waiting: bool = ...) -> None: ...
+    def __init__(self, kind: _Optional[str] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., uid: _Optional[str] = ..., generation: _Optional[int] = ..., spec_hash: _Optional[str] = ..., manager: _Optional[str] = ..., retain: _Optional[bool] = ..., restored: _Optional[bool] = ..., waiting: _Optional[bool] = ...) -> None: ...
 
 class RateLimit(_message.Message):
     __slots__ = ("max", "window_ms", "strict")
@@ -840,7 +840,7 @@ class RateLimit(_message.Message):
     max: int
     window_ms: int
     strict: bool
-    def __init__(self, max: _Optional[int] = ..., window_ms: _Optional[int] = ..., strict: bool = ...) -> None: ...
+    def __init__(self, max: _Optional[int] = ..., window_ms: _Optional[int] = ..., strict: _Optional[bool] = ...) -> None: ...
 
 class JobLogLine(_message.Message):
     __slots__ = ("at_ms", "level", "line", "attempt")
@@ -882,7 +882,7 @@ class RunHealth(_message.Message):
     repair: Repair
     undone: UndoneTicks
     active_runs: int
-    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., undone: _Optional[_Union[UndoneTicks, _Mapping]] = ..., active_runs: _Optional[int] = ...) -> None: ...
+    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., undone: _Optional[_Union[UndoneTicks, _Mapping]] = ..., active_runs: _Optional[int] = ...) -> None: ...
 
 class UndoneTicks(_message.Message):
     __slots__ = ("failed", "cancelled", "skipped", "missed", "first_date", "needs_attention")
@@ -898,7 +898,7 @@ class UndoneTicks(_message.Message):
     missed: int
     first_date: str
     needs_attention: bool
-    def __init__(self, failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ..., first_date: _Optional[str] = ..., needs_attention: bool = ...) -> None: ...
+    def __init__(self, failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ..., first_date: _Optional[str] = ..., needs_attention: _Optional[bool] = ...) -> None: ...
 
 class Repair(_message.Message):
     __slots__ = ("state", "tick_count", "completed_count", "failed_count", "passed_count", "tick_at_ms", "run_id", "waits_for", "failure", "failed_tick_at_ms", "started_at_ms", "finished_at_ms", "skipped_count")

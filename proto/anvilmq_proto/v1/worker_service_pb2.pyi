@@ -54,7 +54,7 @@ class WorkRequest(_message.Message):
         max_frame_bytes: int
         supports_restart_grace: bool
         reports_stopped_handlers: bool
-        def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., resume: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., max_frame_bytes: _Optional[int] = ..., supports_restart_grace: bool = ..., reports_stopped_handlers: bool = ...) -> None: ...
+        def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., resume: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., max_frame_bytes: _Optional[int] = ..., supports_restart_grace: _Optional[bool] = ..., reports_stopped_handlers: _Optional[bool] = ...) -> None: ...
     class Drain(_message.Message):
         __slots__ = ("pools", "stopping", "stops_in_ms")
         POOLS_FIELD_NUMBER: _ClassVar[int]
@@ -63,7 +63,7 @@ class WorkRequest(_message.Message):
         pools: _containers.RepeatedScalarFieldContainer[int]
         stopping: bool
         stops_in_ms: int
-        def __init__(self, pools: _Optional[_Iterable[int]] = ..., stopping: bool = ..., stops_in_ms: _Optional[int] = ...) -> None: ...
+        def __init__(self, pools: _Optional[_Iterable[int]] = ..., stopping: _Optional[bool] = ..., stops_in_ms: _Optional[int] = ...) -> None: ...
     class Ping(_message.Message):
         __slots__ = ("at_ms",)
         AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -132,7 +132,7 @@ class WorkResponse(_message.Message):
         reason: str
         drain: bool
         restart_grace_ms: int
-        def __init__(self, within_ms: _Optional[int] = ..., reason: _Optional[str] = ..., drain: bool = ..., restart_grace_ms: _Optional[int] = ...) -> None: ...
+        def __init__(self, within_ms: _Optional[int] = ..., reason: _Optional[str] = ..., drain: _Optional[bool] = ..., restart_grace_ms: _Optional[int] = ...) -> None: ...
     class Pong(_message.Message):
         __slots__ = ("at_ms",)
         AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -146,7 +146,7 @@ class WorkResponse(_message.Message):
         seq: int
         stored: bool
         line_count: int
-        def __init__(self, seq: _Optional[int] = ..., stored: bool = ..., line_count: _Optional[int] = ...) -> None: ...
+        def __init__(self, seq: _Optional[int] = ..., stored: _Optional[bool] = ..., line_count: _Optional[int] = ...) -> None: ...
     OPENED_FIELD_NUMBER: _ClassVar[int]
     SETTLED_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
@@ -189,7 +189,7 @@ class WorkerIdentity(_message.Message):
     sdk: str
     sdk_version: str
     supports_patches: bool
-    def __init__(self, worker_id: _Optional[str] = ..., name: _Optional[str] = ..., pod: _Optional[str] = ..., node: _Optional[str] = ..., sdk: _Optional[str] = ..., sdk_version: _Optional[str] = ..., supports_patches: bool = ...) -> None: ...
+    def __init__(self, worker_id: _Optional[str] = ..., name: _Optional[str] = ..., pod: _Optional[str] = ..., node: _Optional[str] = ..., sdk: _Optional[str] = ..., sdk_version: _Optional[str] = ..., supports_patches: _Optional[bool] = ...) -> None: ...
 
 class Pool(_message.Message):
     __slots__ = ("id", "queues", "concurrency", "handlers", "lease_ms", "max_stalled", "rate_limit", "report_failures")
@@ -209,7 +209,7 @@ class Pool(_message.Message):
     max_stalled: int
     rate_limit: _types_pb2.RateLimit
     report_failures: bool
-    def __init__(self, id: _Optional[int] = ..., queues: _Optional[_Iterable[str]] = ..., concurrency: _Optional[int] = ..., handlers: _Optional[_Iterable[_Union[HandlerLimits, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., report_failures: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., queues: _Optional[_Iterable[str]] = ..., concurrency: _Optional[int] = ..., handlers: _Optional[_Iterable[_Union[HandlerLimits, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., report_failures: _Optional[bool] = ...) -> None: ...
 
 class HandlerLimits(_message.Message):
     __slots__ = ("queue", "name", "max_attempts", "attempt_timeout_ms")
@@ -409,7 +409,7 @@ class Settlement(_message.Message):
     cancel_calls: bool
     discards_path: bool
     timed_out: bool
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., discarded_failures: _Optional[_Iterable[str]] = ..., tries_exhausted: bool = ..., no_handler: bool = ..., hold: bool = ..., cancel_calls: bool = ..., discards_path: bool = ..., timed_out: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: _Optional[bool] = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: _Optional[bool] = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., discarded_failures: _Optional[_Iterable[str]] = ..., tries_exhausted: _Optional[bool] = ..., no_handler: _Optional[bool] = ..., hold: _Optional[bool] = ..., cancel_calls: _Optional[bool] = ..., discards_path: _Optional[bool] = ..., timed_out: _Optional[bool] = ...) -> None: ...
 
 class SettleJobsRequest(_message.Message):
     __slots__ = ("seq", "settlements", "retention")
@@ -471,7 +471,7 @@ class StepResult(_message.Message):
     message_id: str
     abandoned: bool
     required_after_turn: int
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., replaces_payload: bool = ..., kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., status: _Optional[_Union[_types_pb2.CheckpointStatus, str]] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., duration_ms: _Optional[int] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., tries: _Optional[int] = ..., backoff: _Optional[_Union[_types_pb2.Backoff, _Mapping]] = ..., signal: _Optional[str] = ..., sequence: _Optional[int] = ..., message_id: _Optional[str] = ..., abandoned: bool = ..., required_after_turn: _Optional[int] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., replaces_payload: _Optional[bool] = ..., kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., status: _Optional[_Union[_types_pb2.CheckpointStatus, str]] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., duration_ms: _Optional[int] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., tries: _Optional[int] = ..., backoff: _Optional[_Union[_types_pb2.Backoff, _Mapping]] = ..., signal: _Optional[str] = ..., sequence: _Optional[int] = ..., message_id: _Optional[str] = ..., abandoned: _Optional[bool] = ..., required_after_turn: _Optional[int] = ...) -> None: ...
 
 class SaveStepsRequest(_message.Message):
     __slots__ = ("seq", "steps")
@@ -519,7 +519,7 @@ class ReportProgressRequest(_message.Message):
     progress_json: str
     without_lease: bool
     blocked: _types_pb2.Blocked
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., progress_json: _Optional[str] = ..., without_lease: bool = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., progress_json: _Optional[str] = ..., without_lease: _Optional[bool] = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ...) -> None: ...
 
 class ReportProgressResponse(_message.Message):
     __slots__ = ()
@@ -537,7 +537,7 @@ class AppendJobLogsRequest(_message.Message):
     lines: _containers.RepeatedCompositeFieldContainer[_types_pb2.JobLogLine]
     without_lease: bool
     keep_lines: int
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., lines: _Optional[_Iterable[_Union[_types_pb2.JobLogLine, _Mapping]]] = ..., without_lease: bool = ..., keep_lines: _Optional[int] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., lines: _Optional[_Iterable[_Union[_types_pb2.JobLogLine, _Mapping]]] = ..., without_lease: _Optional[bool] = ..., keep_lines: _Optional[int] = ...) -> None: ...
 
 class AppendJobLogsResponse(_message.Message):
     __slots__ = ("line_count",)
@@ -563,7 +563,7 @@ class Worker(_message.Message):
     last_seen_at_ms: int
     draining: bool
     session: bool
-    def __init__(self, identity: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., running: _Optional[int] = ..., open_credit: _Optional[int] = ..., connected_at_ms: _Optional[int] = ..., last_seen_at_ms: _Optional[int] = ..., draining: bool = ..., session: bool = ...) -> None: ...
+    def __init__(self, identity: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., running: _Optional[int] = ..., open_credit: _Optional[int] = ..., connected_at_ms: _Optional[int] = ..., last_seen_at_ms: _Optional[int] = ..., draining: _Optional[bool] = ..., session: _Optional[bool] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ("queue", "page_size", "page_token", "count_only")
@@ -575,7 +575,7 @@ class ListWorkersRequest(_message.Message):
     page_size: int
     page_token: str
     count_only: bool
-    def __init__(self, queue: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_only: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_only: _Optional[bool] = ...) -> None: ...
 
 class ListWorkersResponse(_message.Message):
     __slots__ = ("workers", "next_page_token", "count")

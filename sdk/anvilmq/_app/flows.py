@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from datetime import date
 from itertools import islice
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Any, Literal, cast, overload
 
 from anvilmq import durations
 from anvilmq._app import flow_plans
@@ -25,12 +25,10 @@ from anvilmq.handles import Handle, state_of
 from anvilmq.jobs import JobRef, Spec
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
-R = TypeVar("R")
-
 
 class FlowCalls(AppConnection):
     @overload
-    async def add_flow(
+    async def add_flow[R](
         self, spec: Spec[R], *, timeout: Duration | None = None
     ) -> FlowHandle[R]: ...
     @overload
@@ -67,7 +65,9 @@ class FlowCalls(AppConnection):
         return await drive(self._add_flow(spec, timeout))
 
     @overload
-    def add_flow_sync(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]: ...
+    def add_flow_sync[R](
+        self, spec: Spec[R], *, timeout: Duration | None = None
+    ) -> FlowHandle[R]: ...
     @overload
     def add_flow_sync(
         self, spec: Graph | Pipeline, *, timeout: Duration | None = None
@@ -77,7 +77,7 @@ class FlowCalls(AppConnection):
         forbid_on_loop("add_flow")
         return drive_sync(self._add_flow(spec, timeout))
 
-    async def add_flow_bulk(
+    async def add_flow_bulk[R](
         self, specs: Iterable[Spec[R] | Graph | Pipeline], *, timeout: Duration | None = None
     ) -> list[FlowHandle[R]]:
         """Add several flows atomically.
@@ -255,7 +255,7 @@ class FlowCalls(AppConnection):
     run_template_sync = blocking(run_template)
 
     @overload
-    def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]: ...
+    def flow[R](self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]: ...
     @overload
     def flow(self, flow_id: str, /) -> FlowHandle[Any]: ...
     def flow(self, root: JobRef[Any, Any] | str, flow_id: str | None = None) -> FlowHandle[Any]:

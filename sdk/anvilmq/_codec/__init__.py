@@ -10,15 +10,13 @@ from __future__ import annotations
 import re
 import sys
 from datetime import date, time
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
 from anvilmq import errors
 from anvilmq._codec import decoders, models
 from anvilmq_common.jobs import UNAVAILABLE
-
-T = TypeVar("T")
 
 JSON: Final = "application/json"
 BINARY: Final = "application/octet-stream"
@@ -58,7 +56,7 @@ def encode(value: object) -> tuple[bytes, str]:
         ) from error
 
 
-def decode(data: bytes, content_type: str, type_: type[T], codec: Codec | None = None) -> T:
+def decode[T](data: bytes, content_type: str, type_: type[T], codec: Codec | None = None) -> T:
     """Deserialize `data` as `type_`, or raise PayloadInvalid.
 
     An empty content type means JSON, and empty data means JSON null. The type `bytes` accepts any

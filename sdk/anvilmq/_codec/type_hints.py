@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import functools
 import inspect
-import sys
 import types
 import typing
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
 
 def signature(fn: Callable[..., Any]) -> inspect.Signature:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        # The default format evaluates every annotation.
-        return inspect.signature(fn, annotation_format=Format.FORWARDREF)
-    return inspect.signature(fn)
+    # The default format evaluates every annotation.
+    return inspect.signature(fn, annotation_format=Format.FORWARDREF)
 
 
 def resolve(fn: Callable[..., Any], name: str, owner: str) -> Any:

@@ -6,7 +6,7 @@ import inspect
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
-from typing import Any, Final, ParamSpec, TypeVar, cast, overload
+from typing import Any, Final, cast, overload
 
 from anvilmq._durable import calls, patches, waits
 from anvilmq._durable.run import Run
@@ -21,9 +21,6 @@ from anvilmq.durations import Duration
 from anvilmq.options import StepOptions
 from anvilmq_proto.v1 import types_pb2 as types
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 _run_lock: Final = threading.Lock()
 
 
@@ -35,7 +32,7 @@ class DurableCalls:
         raise NotImplementedError
 
     @overload
-    async def step(
+    async def step[**P, T](
         self,
         name: str | StepOptions,
         fn: Callable[P, Awaitable[T]],
@@ -44,7 +41,7 @@ class DurableCalls:
         **kwargs: P.kwargs,
     ) -> T: ...
     @overload
-    async def step(
+    async def step[**P, T](
         self, name: str | StepOptions, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T: ...
     async def step(
@@ -80,7 +77,7 @@ class DurableCalls:
         """
         return await drive(Step(self._run, name, fn, args, kwargs).result())
 
-    def step_sync(
+    def step_sync[**P, T](
         self, name: str | StepOptions, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Blocking version of `step`, for code that is not running in an event loop."""
@@ -112,7 +109,7 @@ class DurableCalls:
         self, signal: str, *, timeout: Duration | None = None, name: str = ""
     ) -> Any: ...
     @overload
-    async def wait_for_signal(
+    async def wait_for_signal[T](
         self, signal: str, value_type: type[T], *, timeout: Duration | None = None, name: str = ""
     ) -> T | None: ...
     async def wait_for_signal(
@@ -152,7 +149,7 @@ class DurableCalls:
         self, signal: str, *, timeout: Duration | None = None, name: str = ""
     ) -> Any: ...
     @overload
-    def wait_for_signal_sync(
+    def wait_for_signal_sync[T](
         self, signal: str, value_type: type[T], *, timeout: Duration | None = None, name: str = ""
     ) -> T | None: ...
     def wait_for_signal_sync(
@@ -173,7 +170,7 @@ class DurableCalls:
     @overload
     async def receive(self, name: str, message: str, *, timeout: Duration | None = None) -> Any: ...
     @overload
-    async def receive(
+    async def receive[T](
         self, name: str, message: str, value_type: type[T], *, timeout: Duration | None = None
     ) -> T | None: ...
     async def receive(
@@ -201,7 +198,7 @@ class DurableCalls:
     @overload
     def receive_sync(self, name: str, message: str, *, timeout: Duration | None = None) -> Any: ...
     @overload
-    def receive_sync(
+    def receive_sync[T](
         self, name: str, message: str, value_type: type[T], *, timeout: Duration | None = None
     ) -> T | None: ...
     def receive_sync(
@@ -246,7 +243,7 @@ class DurableCalls:
         return drive_sync(_any(self._blocking("wait_for_any"), name, signals, timeout))
 
     @overload
-    async def call(self, name: str, spec: Spec[T]) -> T: ...
+    async def call[T](self, name: str, spec: Spec[T]) -> T: ...
 
     @overload
     async def call(self, name: str, spec: CalledFlow) -> Any: ...
@@ -267,7 +264,7 @@ class DurableCalls:
         return await drive(calls.call(self._run, name, spec))
 
     @overload
-    def call_sync(self, name: str, spec: Spec[T]) -> T: ...
+    def call_sync[T](self, name: str, spec: Spec[T]) -> T: ...
 
     @overload
     def call_sync(self, name: str, spec: CalledFlow) -> Any: ...

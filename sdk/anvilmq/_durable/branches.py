@@ -307,10 +307,8 @@ def _timeout_block(awaiting: Any) -> str:
     """
     while getattr(awaiting, "cr_frame", None) is not None:
         for value in gc.get_referents(awaiting):
-            # Before Python 3.14, the frame holds a bound method. A variable can refer to a block
-            # that has ended.
-            timer = value.__self__ if type(value) is MethodType else value
-            if type(timer) is asyncio.Timeout and is_armed(timer):
+            # A variable can refer to a block that has ended.
+            if type(value) is asyncio.Timeout and is_armed(value):
                 return "asyncio.timeout"
         awaiting = awaiting.cr_await
     return ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from anvilmq import errors
 from anvilmq._codec.option_values import storable_text
@@ -18,13 +18,11 @@ from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
-T = TypeVar("T")
-
 _MAX_BATCH_BYTES: Final = 2 << 20
 _MAX_SAVED_MESSAGE_BYTES: Final = 512
 
 
-def call(run: Run, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
+def call[T](run: Run, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
     if isinstance(spec, Spec) or not isinstance(spec, CalledFlow):
         run.checked(require_children, {name: spec})
     run.forbid_in_step(name)
@@ -213,7 +211,7 @@ class _Requests:
                 if key not in self._added and not self._one_at_a_time:
                     try:
                         await self._send(self._batch(request))
-                    except (errors.Unavailable, errors.DeadlineExceeded):
+                    except errors.Unavailable, errors.DeadlineExceeded:
                         raise
                     except errors.CallError:
                         self._one_at_a_time = True  # Each call must get its own error.

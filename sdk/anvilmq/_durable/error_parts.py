@@ -119,7 +119,7 @@ def attach(error: Exception, parts: dict[str, Part | None], on_read: OnRead) -> 
     for name, part in parts.items():
         try:
             object.__setattr__(error, name, restore(part, name, on_read))
-        except (LookupError, AttributeError):
+        except LookupError, AttributeError:
             vars(error).setdefault(_OMITTED, _Watched())[name] = on_read
             default = inspect.getattr_static(type(error), name, _UNSET)
             if not hasattr(default, "__get__"):

@@ -8,7 +8,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NoReturn, ParamSpec, TypeVar
+from typing import Any, Final, NoReturn
 
 from anvilmq import _codec, errors
 from anvilmq._codec.option_values import storable_text
@@ -20,9 +20,6 @@ from anvilmq.outcomes import CancelRequested, HandlerFailed, Release, Retry, Sus
 from anvilmq_common.jobs import UNAVAILABLE
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 MAX_NAME_BYTES: Final = 128
 COMPENSATION: Final = "compensation"
@@ -141,7 +138,7 @@ class Run:
         """
         self.replay.history.is_strict = False
 
-    def checked(self, check: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def checked[**P, T](self, check: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a function that checks how a method was used. A mistake fails the job without
         further attempts.
         """

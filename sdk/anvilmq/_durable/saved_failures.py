@@ -194,14 +194,13 @@ def _step_failed(base: type[Exception], saved: _Saved, failed: errors.StepFailed
             "__str__": lambda _: str(failed),
         },
     )
-    error: Exception
     if saved.violations:
         custom = sys.modules["pydantic_core"].PydanticCustomError
         lines = [
             {"type": custom(code, text), "loc": location, "input": None}
             for code, location, text in saved.violations
         ]
-        error = kind.from_exception_data(saved.args[0], lines)
+        error: Exception = kind.from_exception_data(saved.args[0], lines)
     else:
         error = kind.__new__(kind, *saved.args)
     vars(error).update(saved.attributes | vars(failed))

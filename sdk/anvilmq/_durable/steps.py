@@ -412,7 +412,7 @@ class _Pause(NamedTuple):
 
     seconds: float
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         return asyncio.sleep(self.seconds).__await__()
 
     def result(self) -> None:

@@ -9,7 +9,7 @@ import contextlib
 import enum
 import math
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -21,8 +21,6 @@ from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport import restarts
 from anvilmq._transport.iothread import Reply
 from anvilmq_proto.v1 import worker_service_pb2 as wire
-
-T = TypeVar("T")
 
 
 class Cause(enum.StrEnum):
@@ -173,7 +171,7 @@ class Attempt(msgspec.Struct, eq=False):
         if self.on_calls_changed is not None:
             self.on_calls_changed(self)
 
-    def run_call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
+    def run_call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
         """Run one of the job's own calls on the I/O loop, even from outside its context."""
 
         async def run() -> T:

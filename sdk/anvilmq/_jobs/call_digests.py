@@ -93,7 +93,7 @@ def sort_sets(parsed: Any, value: Any) -> Any:
         and isinstance(value, list | tuple | deque | AbstractSet)
         and len(value) == len(parsed)
     ):
-        items = list(map(sort_sets, parsed, value))
+        items = list(map(sort_sets, parsed, value, strict=True))
         return sorted(items, key=_encode_sorted) if isinstance(value, AbstractSet) else items
     if not isinstance(parsed, dict):
         return parsed

@@ -11,11 +11,9 @@ import itertools
 import sys
 from collections.abc import Callable
 from types import FrameType
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from anvilmq._transport import threads
-
-T = TypeVar("T")
 
 _PROTECTED_PACKAGES: Final = frozenset({"anvilmq", "importlib", "logging", "threading"})
 """An exception in these could leave a lock held that the rest of the worker needs."""
@@ -23,7 +21,7 @@ _ADAPTER_MODULE: Final = "anvilmq._jobs.signatures"
 """Its wrapper only passes the arguments on to a handler."""
 
 
-def call_interruptibly(fn: Callable[..., T], *args: object) -> T:
+def call_interruptibly[T](fn: Callable[..., T], *args: object) -> T:
     """Call the user's function, which `interrupt` may then stop."""
     try:
         return fn(*args)
@@ -58,7 +56,7 @@ def interrupt(thread_id: int, error: type[BaseException], is_wanted: Callable[[]
     return True
 
 
-class InterruptibleCall(Generic[T]):
+class InterruptibleCall[T]:
     """A call in a thread of its own, which another thread may abandon."""
 
     def __init__(self, fn: Callable[[], T]) -> None:

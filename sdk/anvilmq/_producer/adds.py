@@ -318,7 +318,7 @@ class AddBatcher:
 
     async def _write(
         self, state: _StreamState
-    ) -> AsyncGenerator[job_service_pb2.AddJobStreamRequest, None]:
+    ) -> AsyncGenerator[job_service_pb2.AddJobStreamRequest]:
         while True:
             if self._backing_off or state.in_flight is not None or not self._has_frame():
                 await self._wakeup.wait()

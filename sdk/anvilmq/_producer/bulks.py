@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from anvilmq import errors
 from anvilmq._producer.bulk_stream import BulkStream
@@ -26,10 +26,6 @@ BATCH_BYTES: Final = 8 << 20
 BATCH_TIMEOUT_S: Final = 30.0
 MAX_STREAMED_BYTES: Final = 256 << 10
 """A larger batch gains little from the stream."""
-
-_Request = TypeVar(
-    "_Request", job_service_pb2.AddJobBulkRequest, job_service_pb2.AddJobStreamRequest
-)
 
 
 class Lane:
@@ -128,9 +124,9 @@ class Lanes:
         return None
 
 
-def _build_request(
-    message: type[_Request], lane: Lane, batch: Sequence[EncodedJob], *, atomic: bool
-) -> _Request:
+def _build_request[
+    Request: (job_service_pb2.AddJobBulkRequest, job_service_pb2.AddJobStreamRequest)
+](message: type[Request], lane: Lane, batch: Sequence[EncodedJob], *, atomic: bool) -> Request:
     atomicity = (
         job_service_pb2.ATOMICITY_ALL_OR_NOTHING if atomic else job_service_pb2.ATOMICITY_PER_ITEM
     )

@@ -5,15 +5,13 @@ it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from anvilmq._codec import Codec
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
 from anvilmq_proto.v1 import types_pb2
-
-R_co = TypeVar("R_co", covariant=True)
 
 
 class App(Protocol):
@@ -31,7 +29,7 @@ class App(Protocol):
     def _ref_of(self, job: types_pb2.Job) -> JobType[Any]: ...
 
 
-class JobType(Protocol[R_co]):
+class JobType[R](Protocol):
     """The attributes of a `JobRef` that a `Handle` needs."""
 
     app: App
@@ -44,7 +42,7 @@ class JobType(Protocol[R_co]):
     def payload_type(self) -> type[Any]: ...
 
     @property
-    def result_type(self) -> type[R_co]: ...
+    def result_type(self) -> type[R]: ...
 
 
 class RunnableJob(JobType[Any], Protocol):

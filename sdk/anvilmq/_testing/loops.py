@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent import futures
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._producer.running_job import RUNNING_JOB
@@ -19,8 +19,6 @@ from anvilmq._transport.iothread import InlineIo, Reply
 from anvilmq._transport.threads import running_loop
 from anvilmq._transport.waiters import Waiter
 from anvilmq._worker.handlers import Handlers, Threads
-
-T = TypeVar("T")
 
 BLOCKED_AFTER_S: Final = 10.0
 
@@ -89,7 +87,7 @@ class BlockingEnvIo(EnvIo):
     def attach(self, handlers: Handlers) -> None:
         handlers.start_sync = functools.partial(self._hold, handlers.threads)
 
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
+    def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
         if threading.get_ident() == self._loop_thread:
             return super().run(work)  # A nested call belongs to the call that made it.
         call = (
@@ -152,7 +150,7 @@ class BlockingEnvIo(EnvIo):
             self.overran |= not call.waiting_for_jobs
 
 
-class _BlockingReply(Reply[T]):
+class _BlockingReply[T](Reply[T]):
     def __init__(self, future: Waiter[T], wait: Callable[[futures.Future[T]], None]) -> None:
         super().__init__(future)
         self._wait = wait

@@ -7,19 +7,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
+from typing import Any, Literal, Protocol, runtime_checkable
 
 import msgspec
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-Req = TypeVar("Req", bound=Message)
-Resp = TypeVar("Resp", bound=Message)
-Sent_contra = TypeVar("Sent_contra", bound=Message, contravariant=True)
-Received_co = TypeVar("Received_co", bound=Message, covariant=True)
 
-
-class Method(msgspec.Struct, Generic[Req, Resp], frozen=True):
+class Method[Req: Message, Resp: Message](msgspec.Struct, frozen=True):
     """An RPC. `path` is its full name, such as "/anvilmq.v1.JobService/AddJob"."""
 
     path: str
@@ -29,7 +24,7 @@ class Method(msgspec.Struct, Generic[Req, Resp], frozen=True):
     server_streaming: bool
 
 
-def method_returning(response: type[Resp]) -> Method[Any, Resp]:
+def method_returning[Resp: Message](response: type[Resp]) -> Method[Any, Resp]:
     """Look up an RPC by its response type. Every RPC has its own, named after the RPC."""
     (service,) = response.DESCRIPTOR.file.services_by_name.values()
     rpc: Any = service.methods_by_name[response.DESCRIPTOR.name.removesuffix("Response")]
@@ -50,12 +45,14 @@ class Transport(Protocol):
     reopen streams.
     """
 
-    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+    async def unary[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, *, timeout_s: float
+    ) -> Resp:
         """Send a request and wait up to `timeout_s` for the response."""
 
-    def stream(
+    def stream[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
-    ) -> AsyncGenerator[Resp, None]:
+    ) -> AsyncGenerator[Resp]:
         """Start a streaming call and yield its responses.
 
         Requests are read one at a time, and only once a connection exists. When `requests` ends,
@@ -80,7 +77,7 @@ class NetworkTransport(Protocol):
     crosses_network: Literal[True]
 
 
-class DirectStream(Protocol[Sent_contra, Received_co]):
+class DirectStream[Req: Message, Resp: Message](Protocol):
     """A thread-safe stream with one response per request. It does not report why it ended."""
 
     is_ready: bool
@@ -89,7 +86,7 @@ class DirectStream(Protocol[Sent_contra, Received_co]):
     is_broken: bool
     """Whether the stream ended with an error that a new stream would repeat."""
 
-    def send(self, request: Sent_contra, on_response: Callable[[Received_co | None], None]) -> None:
+    def send(self, request: Req, on_response: Callable[[Resp | None], None]) -> None:
         """Send a request, after the previous response. The callback receives None if the stream
         ends first.
         """
@@ -102,5 +99,7 @@ class DirectStream(Protocol[Sent_contra, Received_co]):
 class DirectTransport(Protocol):
     """A transport that can also open a `DirectStream`."""
 
-    def open_direct(self, method: Method[Req, Resp]) -> DirectStream[Req, Resp]:
+    def open_direct[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp]
+    ) -> DirectStream[Req, Resp]:
         """Start to open a stream on a connection of its own."""

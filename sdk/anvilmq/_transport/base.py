@@ -10,8 +10,10 @@ from contextvars import ContextVar
 from typing import Final, Literal
 from urllib.parse import quote
 
+from google.protobuf.message import Message
+
 from anvilmq import errors
-from anvilmq._transport import Method, Req, Resp, method_returning, versions
+from anvilmq._transport import Method, method_returning, versions
 from anvilmq._transport.settings import Settings
 from anvilmq._version import __version__
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
@@ -60,7 +62,9 @@ class BaseChannel(abc.ABC):
         self._broker_version: str | None = None
         self.has_current_broker = False
 
-    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+    async def unary[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, *, timeout_s: float
+    ) -> Resp:
         if not self.has_current_broker and method.path not in versions.UPGRADE_CALLS:
             deadline = time.monotonic() + timeout_s
             await self._check_version(versions.new_fields_of(request), timeout_s)
@@ -85,7 +89,7 @@ class BaseChannel(abc.ABC):
             raise
         versions.require(info.version, new_fields)
 
-    async def _unary_with_token(
+    async def _unary_with_token[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], request: Req, timeout_s: float
     ) -> Resp:
         token, deadline = self._token, time.monotonic() + timeout_s
@@ -99,7 +103,7 @@ class BaseChannel(abc.ABC):
         return await self._unary_once(method, request, max(0.001, deadline - time.monotonic()))
 
     @abc.abstractmethod
-    async def _unary_once(
+    async def _unary_once[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], request: Req, timeout_s: float
     ) -> Resp: ...
 

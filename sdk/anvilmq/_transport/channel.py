@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 from google.protobuf.message import Message
 
 from anvilmq import errors
-from anvilmq._transport import DirectStream, Method, Req, Resp, base, failures, threads, tls
+from anvilmq._transport import DirectStream, Method, base, failures, threads, tls
 from anvilmq._transport.settings import Settings, configure_grpc
 
 # gRPC reads the environment on import, so configure it first.
@@ -100,9 +100,9 @@ class Channel(base.BaseChannel):
             # This may be an exit handler, in which case `_leak_at_exit` will not see the channel.
             _keep_polling_thread()
 
-    async def stream(
+    async def stream[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
-    ) -> AsyncGenerator[Resp, None]:
+    ) -> AsyncGenerator[Resp]:
         await self._check_version()
         await self._rebuild_if_failing()
         call = await self._start(method, requests)
@@ -139,7 +139,9 @@ class Channel(base.BaseChannel):
             if isinstance(requests, AsyncGenerator):
                 await requests.aclose()
 
-    def open_direct(self, method: Method[Req, Resp]) -> DirectStream[Req, Resp]:
+    def open_direct[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp]
+    ) -> DirectStream[Req, Resp]:
         # Import here, so that a change in grpcio's internals affects only this optional path.
         from anvilmq._transport.direct import GrpcioDirectStream
 
@@ -189,7 +191,9 @@ class Channel(base.BaseChannel):
                 self._callables.clear()
                 await self._dispose(previous)
 
-    async def _unary_once(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+    async def _unary_once[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp:
         await self._rebuild_if_failing()
         self._active_calls += 1
         try:
@@ -214,13 +218,15 @@ class Channel(base.BaseChannel):
         if self._closed and task is not None and not task.cancelling():
             raise errors.Closed from None
 
-    async def _start(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> Any:
+    async def _start[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], requests: AsyncIterator[Req]
+    ) -> Any:
         if method.client_streaming:
             return self._callable(method)(metadata=self._metadata())
         request = await anext(aiter(requests))
         return self._callable(method)(request, metadata=self._metadata())
 
-    def _callable(self, method: Method[Req, Resp]) -> Any:
+    def _callable[Req: Message, Resp: Message](self, method: Method[Req, Resp]) -> Any:
         if self._closed:
             raise errors.Closed
         stub = self._callables.get(method.path)
@@ -291,7 +297,7 @@ async def _write(call: Any, requests: AsyncIterator[Message]) -> None:
         async for request in requests:
             await call.write(request)
         await call.done_writing()
-    except (aio.AioRpcError, asyncio.InvalidStateError):
+    except aio.AioRpcError, asyncio.InvalidStateError:
         # The call has ended, and the reader reports the error.
         return
     except Exception:

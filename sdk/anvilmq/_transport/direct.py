@@ -11,16 +11,17 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 import grpc
+from google.protobuf.message import Message
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
-from anvilmq._transport import Method, Req, Resp
+from anvilmq._transport import Method
 
 _log = logging.getLogger("anvilmq.adds")
 
-TESTED_VERSIONS: Final = ((1, 62), (1, 86))
+TESTED_VERSIONS: Final = ((1, 75), (1, 86))
 """The first and last minor versions of grpcio whose call object this module is known to work with.
 """
 _CONNECTED: Final = "connected"
@@ -29,7 +30,7 @@ _RESPONSE: Final = "response"
 _ENDED: Final = "ended"
 
 
-class GrpcioDirectStream(Generic[Req, Resp]):
+class GrpcioDirectStream[Req: Message, Resp: Message]:
     """A `DirectStream` that owns `channel` and has one thread, which receives the responses."""
 
     def __init__(

@@ -11,8 +11,9 @@ import socket
 import ssl
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
+from google.protobuf.message import Message
 from google.rpc import code_pb2
 from grpclib.client import Channel, Stream
 from grpclib.config import Configuration
@@ -23,10 +24,8 @@ from grpclib.protocol import Connection, H2Protocol
 from h2.exceptions import H2Error
 
 from anvilmq import errors
-from anvilmq._transport import Method, Req, Resp, base, failures, threads, tls
+from anvilmq._transport import Method, base, failures, threads, tls
 from anvilmq._transport.settings import Settings
-
-T = TypeVar("T")
 
 _CONNECT_TIMEOUT_S: Final = 10.0
 _POLL_INTERVAL_S: Final = 1.0
@@ -52,9 +51,9 @@ class FallbackChannel(base.BaseChannel):
         self._unreachable = False
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    async def stream(
+    async def stream[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
-    ) -> AsyncGenerator[Resp, None]:
+    ) -> AsyncGenerator[Resp]:
         await self._check_version()
         responses: asyncio.Queue[Resp | None] = asyncio.Queue()
         call = self._spawn(self._run_stream(method, requests, responses))
@@ -84,7 +83,9 @@ class FallbackChannel(base.BaseChannel):
         if self._channel is not None:
             self._channel.close()
 
-    async def _unary_once(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+    async def _unary_once[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp:
         call = self._spawn(self._run_unary(method, request, timeout_s))
         try:
             await asyncio.wait([call], timeout=timeout_s)
@@ -94,7 +95,9 @@ class FallbackChannel(base.BaseChannel):
         finally:
             await _cancel(call)
 
-    async def _run_unary(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+    async def _run_unary[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp:
         async with self._call(method, timeout_s) as stream:
             await stream.send_message(request, end=True)
             response = await stream.recv_message()
@@ -103,7 +106,7 @@ class FallbackChannel(base.BaseChannel):
         self._has_reached_broker = True
         return response
 
-    async def _run_stream(
+    async def _run_stream[Req: Message, Resp: Message](
         self,
         method: Method[Req, Resp],
         requests: AsyncIterator[Req],
@@ -126,7 +129,7 @@ class FallbackChannel(base.BaseChannel):
                 raise StreamTerminatedError
 
     @contextlib.asynccontextmanager
-    async def _call(
+    async def _call[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], timeout_s: float | None = None
     ) -> AsyncIterator[Stream[Req, Resp]]:
         channel = await self._connect()
@@ -204,7 +207,7 @@ class FallbackChannel(base.BaseChannel):
             status_details_codec=_RawStatus(),
         )
 
-    def _spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         if self._closed:
             coroutine.close()
             raise errors.Closed
@@ -213,7 +216,7 @@ class FallbackChannel(base.BaseChannel):
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def _result(self, call: asyncio.Task[T]) -> T:
+    def _result[T](self, call: asyncio.Task[T]) -> T:
         if call.cancelled():
             raise (
                 errors.Closed
@@ -274,13 +277,17 @@ class _RawStatus(StatusDetailsCodecBase):
         return data
 
 
-async def _read(stream: Stream[Req, Resp], responses: asyncio.Queue[Resp | None]) -> None:
+async def _read[Req: Message, Resp: Message](
+    stream: Stream[Req, Resp], responses: asyncio.Queue[Resp | None]
+) -> None:
     async for response in stream:
         responses.put_nowait(response)
         await responses.join()
 
 
-async def _write(stream: Stream[Req, Resp], requests: AsyncIterator[Req]) -> bool:
+async def _write[Req: Message, Resp: Message](
+    stream: Stream[Req, Resp], requests: AsyncIterator[Req]
+) -> bool:
     """Send all requests and half-close the call. Return False if the call ended first, which the
     reader reports.
     """

@@ -13,14 +13,12 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from concurrent import futures
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from anvilmq import errors
 from anvilmq._transport import threads
 from anvilmq._transport.clock import Clock, SystemClock
 from anvilmq._transport.waiters import Waiter
-
-T = TypeVar("T")
 
 
 class Mailbox:
@@ -56,7 +54,7 @@ class Mailbox:
                 )
 
 
-class Reply(Generic[T]):
+class Reply[T]:
     """The pending result of a coroutine on the I/O loop.
 
     It can be awaited on any event loop. Cancelling the await cancels the coroutine.
@@ -108,7 +106,7 @@ class Io:
         except RuntimeError:
             return
 
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
+    def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
         """Run `work()` on the I/O loop. It fails with Closed if the loop stops before it
         finishes.
         """
@@ -125,7 +123,7 @@ class Io:
         idempotent.
         """
 
-    def _start_work(
+    def _start_work[T](
         self, work: Callable[[], Coroutine[Any, Any, T]], future: futures.Future[T]
     ) -> None:
         """Link a new task to `future`. `asyncio.run_coroutine_threadsafe` cannot use a future that

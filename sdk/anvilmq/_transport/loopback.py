@@ -10,7 +10,7 @@ from typing import Any, Protocol, cast
 from google.protobuf.message import Message
 
 from anvilmq import errors
-from anvilmq._transport import Method, Req, Resp
+from anvilmq._transport import Method
 from anvilmq._version import __version__
 
 
@@ -34,7 +34,7 @@ class InprocBroker(Protocol):
         requests: AsyncIterator[Message],
         *,
         metadata: Mapping[str, str] | None = None,
-    ) -> AsyncGenerator[Message, None]: ...
+    ) -> AsyncGenerator[Message]: ...
 
 
 class Loopback:
@@ -51,7 +51,9 @@ class Loopback:
         """
         self._responses_to_drop.append(method)
 
-    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+    async def unary[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, *, timeout_s: float
+    ) -> Resp:
         try:
             response = await self._broker.unary(
                 method.path, request, metadata=self._metadata, timeout_s=timeout_s
@@ -61,9 +63,9 @@ class Loopback:
         self._maybe_drop(method)
         return cast("Resp", response)
 
-    async def stream(
+    async def stream[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
-    ) -> AsyncGenerator[Resp, None]:
+    ) -> AsyncGenerator[Resp]:
         responses = self._broker.stream(method.path, requests, metadata=self._metadata)
         async with aclosing(responses):
             try:

@@ -20,8 +20,10 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextvars import ContextVar
 from typing import Final, Protocol
 
+from google.protobuf.message import Message
+
 from anvilmq import errors
-from anvilmq._transport import Method, Req, Resp, Transport, method_returning, restart_file, retry
+from anvilmq._transport import Method, Transport, method_returning, restart_file, retry
 from anvilmq._transport.clock import Clock, SystemClock
 from anvilmq._transport.settings import restart_file_path
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
@@ -138,15 +140,17 @@ class WaitingTransport:
         if self._replay_window_s:
             self._first_sent_at = min(self._first_sent_at, sent_at)
 
-    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+    async def unary[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, *, timeout_s: float
+    ) -> Resp:
         with self._caller.calling():
             if method.path.rpartition("/")[2].startswith(_READING_VERBS):
                 return await self._read(method, request, timeout_s)
             return await self._write(method, request, timeout_s)
 
-    def stream(
+    def stream[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
-    ) -> AsyncGenerator[Resp, None]:
+    ) -> AsyncGenerator[Resp]:
         if method.client_streaming:
             # Only the stream's owner knows which requests to resend.
             return self._transport.stream(method, requests)
@@ -158,7 +162,9 @@ class WaitingTransport:
     async def close(self) -> None:
         await self._transport.close()
 
-    async def _read(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+    async def _read[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp:
         began_at = self._clock.monotonic()
         while True:
             sent_at = self._clock.monotonic()
@@ -167,7 +173,9 @@ class WaitingTransport:
             except errors.CallError as error:
                 await self._pause_or_raise(error, began_at, sent_at)
 
-    async def _write(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+    async def _write[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp:
         began_at = self._clock.monotonic()
         # This is finite once the broker may have applied the request.
         safe_until = self._first_sent_at + self._replay_window_s
@@ -197,9 +205,9 @@ class WaitingTransport:
         probe = method_returning(GetServerInfoResponse)
         await self._read(probe, GetServerInfoRequest(), timeout_s)
 
-    async def _subscribe(
+    async def _subscribe[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
-    ) -> AsyncGenerator[Resp, None]:
+    ) -> AsyncGenerator[Resp]:
         """Resend a stream's only request until the first response, and yield every response."""
         request = await anext(requests)
         began_at = self._clock.monotonic()
@@ -246,7 +254,9 @@ class WaitingTransport:
 class _CautiousTransport(WaitingTransport):
     """Resends only reads, and the writes that a stopping broker has rejected."""
 
-    async def _write(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+    async def _write[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp:
         began_at = self._clock.monotonic()
         while True:
             await self._wait_for_broker(timeout_s)
@@ -257,5 +267,5 @@ class _CautiousTransport(WaitingTransport):
                 await self._pause_or_raise(error, began_at, sent_at)
 
 
-async def _only(request: Req) -> AsyncIterator[Req]:
+async def _only[Req: Message](request: Req) -> AsyncIterator[Req]:
     yield request

@@ -6,8 +6,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from google.protobuf.message import Message
+
 from anvilmq import errors
-from anvilmq._transport import Method, Req, Resp, Transport
+from anvilmq._transport import Method, Transport
 from anvilmq._transport.clock import Clock
 
 MIN_WINDOW_S: Final = 0.2
@@ -63,7 +65,7 @@ async def pause(seconds: float, clock: Clock, transport: Transport) -> None:
         await asyncio.gather(reconnected, return_exceptions=True)
 
 
-async def call_until(
+async def call_until[Req: Message, Resp: Message](
     deadline: float,
     transport: Transport,
     clock: Clock,

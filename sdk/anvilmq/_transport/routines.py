@@ -10,17 +10,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 
-T = TypeVar("T")
-P = ParamSpec("P")
-
-Routine = Generator[Reply[Any], Any, T]
+type Routine[T] = Generator[Reply[Any], Any, T]
 
 
-async def drive(sending: Routine[T]) -> T:
+async def drive[T](sending: Routine[T]) -> T:
     """Run the routine on an event loop."""
     try:
         reply = next(sending)
@@ -35,7 +32,7 @@ async def drive(sending: Routine[T]) -> T:
         return cast("T", end.value)
 
 
-def drive_sync(sending: Routine[T]) -> T:
+def drive_sync[T](sending: Routine[T]) -> T:
     """Run the routine, blocking the calling thread."""
     try:
         reply = next(sending)
@@ -50,7 +47,7 @@ def drive_sync(sending: Routine[T]) -> T:
         return cast("T", end.value)
 
 
-def blocking(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
+def blocking[**P, T](method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
     """Return the blocking version of an async method, which must await nothing but replies."""
     name = method.__name__
 

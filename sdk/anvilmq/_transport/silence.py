@@ -119,7 +119,7 @@ class SilenceWatch:
         while True:
             try:
                 await transport.unary(_PROBE, GetServerInfoRequest(), timeout_s=PROBE_TIMEOUT_S)
-            except (errors.DeadlineExceeded, errors.Overloaded):
+            except errors.DeadlineExceeded, errors.Overloaded:
                 await self._clock.sleep(self._overdue_after_s)
             else:
                 return self._clock.monotonic() - began_at

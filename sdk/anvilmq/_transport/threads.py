@@ -14,9 +14,7 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent import futures
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 _process_locks: dict[int, threading.RLock] = {}
 
@@ -70,7 +68,7 @@ def start_daemon(target: Callable[[], None], name: str) -> threading.Thread | Na
     return thread
 
 
-def call_in_thread(function: Callable[[], T]) -> futures.Future[T]:
+def call_in_thread[T](function: Callable[[], T]) -> futures.Future[T]:
     """Call a blocking function in a new operating system thread."""
     future: futures.Future[T] = new_future()
     future.set_running_or_notify_cancel()
@@ -98,7 +96,7 @@ class NativeThread:
         self._exited.result()
 
 
-class _GreenletFuture(futures.Future[T]):
+class _GreenletFuture[T](futures.Future[T]):
     """A future whose `result` suspends only the calling greenlet."""
 
     def __init__(self) -> None:

@@ -10,13 +10,11 @@ import asyncio
 import contextlib
 from collections.abc import Iterable
 from concurrent import futures
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from anvilmq._transport import threads
 
-T = TypeVar("T")
-
-Waiter: TypeAlias = asyncio.Future[T] | futures.Future[T]
+type Waiter[T] = asyncio.Future[T] | futures.Future[T]
 Resolution = tuple[Waiter[Any], object]
 """A future and either its result or its exception."""
 

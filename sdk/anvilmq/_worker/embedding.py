@@ -122,7 +122,7 @@ async def replace_payload(job: Job, payload: object) -> None:
     while True:
         try:
             return await job.update_payload(payload)
-        except (errors.Unavailable, errors.DeadlineExceeded):
+        except errors.Unavailable, errors.DeadlineExceeded:
             if job.cause is not None:
                 raise
             await asyncio.sleep(1)

@@ -7,12 +7,9 @@ import logging
 import traceback
 from collections.abc import Callable
 from concurrent import futures
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from anvilmq._transport.restarts import CALLER
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _log = logging.getLogger("anvilmq.worker")
 
@@ -25,7 +22,9 @@ class _Executor(futures.ThreadPoolExecutor):
     Like asyncio's own executor, it passes on no other context variable.
     """
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> futures.Future[T]:
+    def submit[**P, T](
+        self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> futures.Future[T]:
         caller = CALLER.get()
 
         def run() -> T:

@@ -229,7 +229,7 @@ def _resume(
     coroutine: Coroutine[Any, Any, Attempt | None],
     waits_for: object,
     on_finished: Callable[[Attempt | None], None],
-) -> Generator[Any, Any, None]:
+) -> Generator[Any, Any]:
     """Drive a suspended coroutine to completion in its own context, as a task would."""
     try:
         while True:

@@ -106,8 +106,7 @@ class LeaseKeeper:
         reader.start()
         reader.join(_START_S)
         process.poll()  # Reap the first process.
-        if hasattr(os, "set_blocking"):  # Windows has it since Python 3.12.
-            os.set_blocking(process.stdin.fileno(), False)
+        os.set_blocking(process.stdin.fileno(), False)
         self._process = process
 
     def stop(self) -> None:

@@ -7,11 +7,8 @@ bound on the next due time and scans all leases when that time arrives.
 from __future__ import annotations
 
 import math
-from typing import Generic, TypeVar
 
 import msgspec
-
-Owner = TypeVar("Owner")
 
 RENEW_AT = 1 / 3
 """Fraction of the lease duration after which the lease is renewed."""
@@ -23,7 +20,7 @@ SLACK = 1 / 12
 """Fraction of the lease duration by which a renewal can be sent early to join a batch."""
 
 
-class Lease(msgspec.Struct, Generic[Owner], eq=False):
+class Lease[Owner](msgspec.Struct, eq=False):
     """The exclusive right to run one attempt.
 
     Attributes:
@@ -47,7 +44,7 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
     waited_s: float = 0.0
 
 
-class Due(msgspec.Struct, Generic[Owner], frozen=True):
+class Due[Owner](msgspec.Struct, frozen=True):
     """Leases that need action. Expired and timed-out leases have already been removed from the
     table.
     """
@@ -57,7 +54,7 @@ class Due(msgspec.Struct, Generic[Owner], frozen=True):
     timed_out: list[Lease[Owner]]
 
 
-class LeaseTable(Generic[Owner]):
+class LeaseTable[Owner]:
     """A worker's leases, indexed by token."""
 
     def __init__(self) -> None:

@@ -6,7 +6,7 @@ import contextlib
 import logging
 import re
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Any, Final, NamedTuple, TypeVar, Unpack
+from typing import Any, Final, NamedTuple, Unpack
 
 import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -24,7 +24,6 @@ from anvilmq.options import AddOptions
 
 __all__ = ["DjangoMiddleware", "add_on_commit", "setup"]
 
-A = TypeVar("A")
 
 _log = logging.getLogger("anvilmq.django")
 
@@ -55,7 +54,7 @@ def setup(app: Anvil, *, module: str = "jobs") -> None:
         app.middleware.insert(0, DjangoMiddleware())
 
 
-def add_on_commit(
+def add_on_commit[A](
     job: JobRef[A, Any],
     args: A,
     *,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any, Final, TypeVar, Unpack
+from typing import Any, Final, Unpack
 
 import sqlalchemy as sa
 from sqlalchemy import event
@@ -20,7 +20,6 @@ from anvilmq.options import AddOptions, SpecOptions
 
 __all__ = ["Outbox", "add_on_commit"]
 
-A = TypeVar("A")
 
 _PENDING: Final = "anvilmq_pending_adds"
 _MAX_JOB_BYTES: Final = 16 << 20
@@ -52,7 +51,7 @@ class Outbox:
             sqlite_autoincrement=True,
         )
 
-    def insert(self, job: JobRef[A, Any], args: A, **options: Unpack[SpecOptions]) -> sa.Insert:
+    def insert[A](self, job: JobRef[A, Any], args: A, **options: Unpack[SpecOptions]) -> sa.Insert:
         """Return a statement that stores a job.
 
         A relay adds the job if, and only if, the statement is committed.
@@ -164,7 +163,7 @@ class _Table:
         """The engine's pool replaces broken connections by itself."""
 
 
-def add_on_commit(
+def add_on_commit[A](
     session: Any, job: JobRef[A, Any], args: A, **options: Unpack[AddOptions]
 ) -> None:
     """Add a job when the session commits.

@@ -56,7 +56,7 @@ class HandlerReporter(Middleware):
         attempt.reports = cast("Reports", _EchoingReports(reports, self._listener, path))
         try:
             yield
-        except (AwaitChildren, Release):
+        except AwaitChildren, Release:
             raise  # The attempt has not failed.
         except asyncio.CancelledError:
             self._listener.stopped(path, job)

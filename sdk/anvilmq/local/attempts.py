@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from anvilmq.app import Anvil
 from anvilmq.context import Job
@@ -12,8 +12,6 @@ from anvilmq.local.stubs import Stub
 from anvilmq.outcomes import CannotRunLocally, HandlerFailed
 from anvilmq.pods import lineage
 from anvilmq.pods.lineage import Lineage
-
-T = TypeVar("T")
 
 
 class Attempt(NamedTuple):
@@ -74,7 +72,7 @@ async def fetch_lineage(app: Anvil, job: Job) -> Lineage:
     return await lineage.fetch(app, read_uncached, job.flow_id, job.id)
 
 
-async def read_uncached(
+async def read_uncached[T](
     key: Hashable,  # noqa: ARG001 - local attempts do not share their reads
     call: Callable[[], Awaitable[T]],
     *,

@@ -7,8 +7,10 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final
 
+from google.protobuf.message import Message
+
 from anvilmq._producer.client import Client
-from anvilmq._transport import Method, Req, Resp, settings
+from anvilmq._transport import Method, settings
 from anvilmq._transport.clock import SystemClock
 from anvilmq._transport.iothread import InlineIo
 from anvilmq._transport.loopback import Loopback
@@ -29,7 +31,9 @@ class _PatientLoopback(Loopback):
     Within one process, a call is late only because the process was paused, as at a breakpoint.
     """
 
-    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+    async def unary[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, *, timeout_s: float
+    ) -> Resp:
         return await super().unary(method, request, timeout_s=_CALL_TIMEOUT_S)
 
 

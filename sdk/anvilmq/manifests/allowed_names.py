@@ -6,9 +6,9 @@ import fnmatch
 import glob
 import re
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
-AllowedNames: TypeAlias = Mapping[str, Sequence[str]]
+type AllowedNames = Mapping[str, Sequence[str]]
 IMAGE_PATTERN: Final = re.compile(r"\*|(localhost|[^*/]*[.:][^*/]*)/.+")
 """Matches the valid entries of `images`.
 

@@ -104,7 +104,7 @@ def _value(field: Any, value: Any, omitted: set[str]) -> Any:
     if isinstance(value, bytes) or (isinstance(value, str) and field.name.endswith("_json")):
         try:
             return msgspec.json.decode(value)
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             omitted.add(field.json_name)
             return None
     return round(float(value) * 100) if field.name == "jitter" else value

@@ -88,7 +88,7 @@ def _parse(
         return _parse_json(utf8_data, source)
     except ManifestError:
         raise  # The file is JSON with a duplicate key, so do not try it as YAML.
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         try:
             return yaml_loader.load_all(utf8_data, duplicates, boolean_lines)
         except ValueError as yaml_error:
@@ -135,6 +135,6 @@ def _split_json(text: str) -> list[str]:
         while match := _OBJECT_START.match(text, position):
             _, position = decoder.raw_decode(text, match.end())
             values.append(text[match.end() : position])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return [] if text[position:].strip() else values

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -21,8 +21,6 @@ WORKER_POOL: Final = "WorkerPool"
 SECRET: Final = "Secret"
 CONFIG_MAP: Final = "ConfigMap"
 
-T = TypeVar("T")
-
 
 class Malformed(ValueError):
     """The spec is invalid in a way that the CRD schema should have caught. The message names the
@@ -30,7 +28,7 @@ class Malformed(ValueError):
     """
 
 
-def parse(spec: Mapping[str, Any], type: type[T]) -> T:
+def parse[T](spec: Mapping[str, Any], type: type[T]) -> T:
     """Convert a spec to the given type. Raises Malformed if it is invalid."""
     try:
         return msgspec.convert(spec, type)

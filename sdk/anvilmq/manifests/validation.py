@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from google.protobuf import json_format
@@ -43,8 +43,6 @@ _WORDING: Final = (
 )
 """Turns msgspec's messages into the terms of YAML."""
 
-T = TypeVar("T")
-M = TypeVar("M", bound=Message)
 _type_info: Callable[[Any], inspect.Type] = cache(inspect.type_info)
 
 
@@ -59,7 +57,7 @@ def is_manifest(document: Any) -> bool:
     return "kind" in document or "apiVersion" in document
 
 
-def from_manifest(
+def from_manifest[T, M: Message](
     document: dict[str, Any], kind: str, spec_type: type[T], build: Callable[[str, T], M]
 ) -> M:
     """Check a manifest's top-level fields, then call `build` with its name and spec."""
@@ -84,7 +82,9 @@ def from_manifest(
         raise ManifestError(f"spec.{error}") from error
 
 
-def from_proto_json(document: dict[str, Any], message: M, writable: Collection[str]) -> M:
+def from_proto_json[M: Message](
+    document: dict[str, Any], message: M, writable: Collection[str]
+) -> M:
     """Fill a message from its JSON form, reading only the top-level fields named in `writable`.
 
     Every other known field is ignored. Raises ManifestError if a top-level field is unknown, or if
@@ -99,7 +99,7 @@ def from_proto_json(document: dict[str, Any], message: M, writable: Collection[s
         raise ManifestError(str(error).partition("\n")[0]) from error
 
 
-def decode(value: Any, spec_type: type[T], path: str = "") -> T:
+def decode[T](value: Any, spec_type: type[T], path: str = "") -> T:
     """Convert parsed data to a spec type. Unknown fields are rejected, and empty ones are unset."""
     try:
         return msgspec.convert(_normalize(value, _type_info(spec_type), path), spec_type)

@@ -54,7 +54,7 @@ async def find_unsettled(
             results += map(predecessors.unsettled_jobs, subtree.children)
             if subtree.truncated:
                 return None
-    except (errors.PermissionDenied, errors.NotFound):
+    except errors.PermissionDenied, errors.NotFound:
         return None
     return _union(results)
 

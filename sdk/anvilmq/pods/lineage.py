@@ -6,13 +6,12 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from anvilmq import Anvil, errors
 from anvilmq.pods import attempt
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 
-T = TypeVar("T")
 Lineage = Sequence[GetFlowResponse]
 """The nodes from a flow's root down to a step, each without its children."""
 
@@ -20,7 +19,7 @@ Lineage = Sequence[GetFlowResponse]
 class Reader(Protocol):
     """A cache for calls to the broker, which lets the steps of a flow share their reads."""
 
-    async def __call__(
+    async def __call__[T](
         self, key: Hashable, call: Callable[[], Awaitable[T]], *, since: float | None
     ) -> T:
         """Return the result of `call`, or reuse a call with this key that started after `since`.

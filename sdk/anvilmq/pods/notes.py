@@ -41,7 +41,7 @@ def parse_progress(text: str | bytes) -> Progress:
     """Read a job's progress. It is empty if another kind of worker wrote it."""
     try:
         return msgspec.json.decode(text, type=Progress)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return Progress()
 
 

@@ -114,7 +114,7 @@ def _fields(pod: str, text: str) -> msgspec.Raw:
                 fields[name] = (
                     value if operator == "=" else msgspec.json.decode(value, type=msgspec.Raw)
                 )
-            except (msgspec.DecodeError, RecursionError):
+            except msgspec.DecodeError, RecursionError:
                 raise Unusable(
                     f"{subject} has no valid JSON after :=; write {name}=TEXT for a string"
                 ) from None
@@ -150,7 +150,7 @@ def _parse(pod: str, line: bytes, may_be_split: bool, *, as_text: bool) -> msgsp
         data = msgspec.json.encode(line.decode()) if as_text else line
         # Decoding to Raw checks the syntax without building the value.
         result = msgspec.json.decode(data.decode(), type=msgspec.Raw).copy()
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         remedy = "print the result last, and start the script with `exec 2>&1` to keep standard error in order"
         raise Unusable(f"{subject} is not {'UTF-8' if as_text else 'JSON'}; {remedy}") from None
     if len(result) > MAX_RESULT_BYTES:  # Quotes and escapes make text longer.

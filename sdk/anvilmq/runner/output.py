@@ -118,7 +118,7 @@ class ResultBuffer:
             return None
         try:
             return msgspec.json.decode(self.data.decode(), type=msgspec.Raw).copy()
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             text = self.data.decode(errors="replace").removesuffix("\n")
         # Escapes make the encoded text longer, by up to six bytes for each character.
         if len(msgspec.json.encode(text)) > MAX_RESULT_BYTES:

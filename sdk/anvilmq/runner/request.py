@@ -220,7 +220,7 @@ def _retry_after_ms(headers: Mapping[str, str]) -> int | None:
         else:
             now = _parse_date(headers["Date"]) if "Date" in headers else datetime.now(UTC)
             seconds = (_parse_date(text) - now).total_seconds()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return round(min(max(seconds, 0), MAX_RETRY_AFTER_S) * 1_000)
 

@@ -105,7 +105,7 @@ async def _fetch_causes(admin: Admin, root: types.Job) -> list[types.Job]:
         request = GetJobRequest(job_id=chain[-1].caused_by_job_id, view=types.JOB_VIEW_BASIC)
         try:
             cause = (await admin.get_job(request)).job
-        except (errors.NotFound, errors.PermissionDenied):
+        except errors.NotFound, errors.PermissionDenied:
             break
         if chain[-1].job_id not in cause.parent_ids:
             break

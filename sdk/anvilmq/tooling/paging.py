@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 
 class _Request(Protocol):
@@ -14,10 +14,9 @@ class _Page(Protocol):
     next_page_token: str
 
 
-P = TypeVar("P", bound=_Page)
-
-
-async def all_pages(request: _Request, fetch: Callable[[], Awaitable[P]]) -> AsyncIterator[P]:
+async def all_pages[P: _Page](
+    request: _Request, fetch: Callable[[], Awaitable[P]]
+) -> AsyncIterator[P]:
     """Yield every page. `fetch` sends `request`, whose page token this advances, and clears after
     the last page.
     """

@@ -19,7 +19,7 @@ def pod_name(progress_json: str) -> str:
     """Return the name of the job's latest pod, or an empty string if no pod handler has run it."""
     try:
         return msgspec.json.decode(progress_json, type=_Progress).pod
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return ""
 
 
@@ -30,6 +30,6 @@ def handler_progress(progress_json: str) -> str:
     try:
         # A runner writes the key even before it knows the pod's name.
         msgspec.json.decode(progress_json, type=_Progress)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return progress_json
     return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from anvilmq_proto.v1 import flow_service_pb2, types_pb2
-
-_Node = TypeVar("_Node", "flow_service_pb2.FlowTree", "types_pb2.FlowNode")
 
 
 def enum_name(enum: Any, number: int) -> str:
@@ -62,7 +60,9 @@ def owner_text(message: Any) -> str:
     return f"{resource} (restored, waiting for it)" if owner.waiting else resource
 
 
-def walk(node: _Node) -> Iterator[_Node]:
+def walk[Node: ("flow_service_pb2.FlowTree", "types_pb2.FlowNode")](
+    node: Node,
+) -> Iterator[Node]:
     """Yield a flow's node and its descendants, parents first."""
     yield node
     for child in node.children:

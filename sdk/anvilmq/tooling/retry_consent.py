@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from anvilmq import errors
 from anvilmq_proto.v1 import types_pb2
@@ -14,8 +14,6 @@ from anvilmq_proto.v1.job_service_pb2 import RedriveJobRequest, RetryJobRequest
 COMPLETED: Final = "completed"
 LATER_STEPS: Final = "later_steps"
 
-Request = TypeVar("Request", bound=RetryJobRequest | RetryFlowRequest | RedriveJobRequest)
-Response = TypeVar("Response")
 Accepts = Callable[[errors.CallError], bool]
 
 
@@ -24,7 +22,7 @@ def cause(error: errors.CallError) -> str:
     return error.metadata.get("needs_force", "")
 
 
-async def send(
+async def send[Request: RetryJobRequest | RetryFlowRequest | RedriveJobRequest, Response](
     call: Callable[[Request], Awaitable[Response]], request: Request, accepts: Accepts
 ) -> Response:
     """Make the call, and repeat it with `force` if it needs that and `accepts` agrees."""

@@ -26,7 +26,7 @@ async def follow(
     *,
     start_timeout_s: float,
     on_disconnect: Callable[[errors.CallError], None],
-) -> AsyncGenerator[WatchEventsResponse, None]:
+) -> AsyncGenerator[WatchEventsResponse]:
     """Yield responses, and resume from the last cursor after a transient error.
 
     Args:

@@ -236,7 +236,7 @@ class _History:
                     jobs.ListJobsRequest(filter={"scheduler": ticker}, page_size=500)
                 )
             ).jobs
-        except (errors.Unavailable, errors.DeadlineExceeded):
+        except errors.Unavailable, errors.DeadlineExceeded:
             return None
         return checks.Snapshot(
             runs={job.job_id: job for job in (*roots, *ticks)},

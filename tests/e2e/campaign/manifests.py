@@ -44,7 +44,7 @@ class Step:
     name: str
     fields: dict
     job: dict | None = None
-    nested: "Template | None" = None
+    nested: Template | None = None
     is_cleanup: bool = False
 
 

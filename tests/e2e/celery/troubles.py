@@ -7,7 +7,6 @@ import select
 import signal
 import time
 from pathlib import Path
-from types import SimpleNamespace
 from unittest import mock
 
 from celery import shared_task, signals
@@ -84,13 +83,8 @@ if "SHOP_SLOW_RESTART" in os.environ:
     execv = os.execv
     os.execv = lambda *arguments: time.sleep(1.5) or execv(*arguments)
 
-# Python 3.11 on Windows can neither poll a pipe nor make it non-blocking.
+# Windows cannot poll a pipe.
 if "SHOP_WINDOWS" in os.environ:
-    from anvilmq._worker import lease_keeper
-
-    lease_keeper.os = SimpleNamespace(
-        **{name: value for name, value in vars(os).items() if name != "set_blocking"}
-    )
     select.select = mock.Mock(
         side_effect=OSError("An operation was attempted on something that is not a socket")
     )

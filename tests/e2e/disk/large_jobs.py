@@ -138,7 +138,7 @@ class LargeJobs:
                     return await call()
                 except errors.StorageFull:
                     return None
-                except (errors.Unavailable, errors.Overloaded, errors.DeadlineExceeded):
+                except errors.Unavailable, errors.Overloaded, errors.DeadlineExceeded:
                     await asyncio.sleep(0.5)
 
     def _size(self):

@@ -72,7 +72,7 @@ class Site:
         """Count a queue's jobs in these states. Return None while the broker is unreachable."""
         try:
             info = await self.jobs.app.queue(queue).info()
-        except (errors.Unavailable, errors.DeadlineExceeded):
+        except errors.Unavailable, errors.DeadlineExceeded:
             return None
         return sum(info.counts.get(state, 0) for state in states)
 

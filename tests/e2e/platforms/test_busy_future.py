@@ -52,7 +52,7 @@ def install(source, version):
 
 
 @pytest.mark.usefixtures("_busy_machine")
-@pytest.mark.parametrize("version", ["3.11", "3.14"])
+@pytest.mark.parametrize("version", ["3.14", "3.15"])
 def test_make_test_passes(version, future, tmp_path):
     source = source_archive.extract(tmp_path)
     environment = install(source, version)
@@ -65,6 +65,6 @@ def test_slow_unit_tests_and_those_of_the_runner_pass(future, tmp_path):
     # Some of these tests run earlier releases, so they need a clone.
     source = tmp_path / "anvil mq"
     git_history.git("clone", "--quiet", git_history.ROOT, source)
-    environment = install(source, "3.13")
+    environment = install(source, "3.14")
     source_archive.make(source, "test-slow", env=environment | future)
     source_archive.make(source, "e2e-processes", RUNNER_TESTS, env=environment | future)

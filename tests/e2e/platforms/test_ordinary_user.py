@@ -48,7 +48,7 @@ def source(home):
 def as_user(home):
     """Return the options with which a process runs as the user."""
     settings = {"LANG": LOCALE, "LOCPATH": str(home), "TZ": "Pacific/Chatham"}
-    settings["PYTHON"] = str(source_archive.python("3.14"))
+    settings["PYTHON"] = str(source_archive.python("3.15"))
     return {
         "env": source_archive.environment(home) | settings,
         "user": USER_ID,

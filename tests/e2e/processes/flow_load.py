@@ -169,7 +169,7 @@ class FlowLoad:
         children = {key: self._spec(_LEAF, f"{root}/{key}", "ignore") for key in MERGED}
         try:
             await self._load.app.add_flow_merge(self._jobs[tree.handler], root, children)
-        except (errors.FlowTargetTerminal, errors.FlowTargetActive):
+        except errors.FlowTargetTerminal, errors.FlowTargetActive:
             outcome = AddOutcome.REJECTED
         except errors.Unavailable:
             outcome = AddOutcome.UNKNOWN

@@ -127,7 +127,7 @@ class Race:
             await self._merging.add_flow_merge(
                 flow_pb.AddFlowMergeRequest(key=target, children=[node])
             )
-        except (errors.FlowTargetActive, errors.FlowTargetTerminal):
+        except errors.FlowTargetActive, errors.FlowTargetTerminal:
             self.load.history.adds.append(Add(late, AddOutcome.REJECTED))
             return False
         self.load.history.adds.append(Add(late, AddOutcome.ACKNOWLEDGED))

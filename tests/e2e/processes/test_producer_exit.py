@@ -14,11 +14,9 @@ from tests.support.broker_process import BrokerProcess
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(900)]
 
 RUNS = int(os.environ.get("ANVILMQ_TEST_EXITS", 8))
-"""The runs of each program. With 1.66.2 and 1.67.0, a hang needs a race that about one run in four
-loses.
-"""
+"""The runs of each program. A hang needs a race, which only some runs lose."""
 SETUP = """
-import asyncio, atexit, faulthandler, os, sys, threading
+import asyncio, faulthandler, os, sys, threading
 
 # This handler runs last, so the limit covers only the interpreter's finalization.
 atexit.register(faulthandler.dump_traceback_later, 20, exit=True)
@@ -59,11 +57,7 @@ if pid := os.fork():
 add()
 """,
 }
-if sys.version_info < (3, 12):  # Later versions cannot start a thread at exit.
-    PROGRAMS["exit handler"] = "atexit.register(add_and_close)"
-VERSIONS = ["1.66.2", "1.67.0", version("grpcio")]
-if sys.version_info < (3, 13):  # The oldest grpcio has no wheel for later versions.
-    VERSIONS.append("1.62.0")
+VERSIONS = ["1.75.1", version("grpcio")]
 
 
 @pytest.fixture(scope="module", params=VERSIONS)

@@ -85,7 +85,7 @@ class Order:
                 reserving = workflow.execute_child_workflow(Reserve.run, order)
                 await asyncio.gather(reserving, self._wait("restocked"), return_exceptions=True)
             await _activity(order, "ship")
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             await _activity(order, "refund")
             raise
 
@@ -215,7 +215,7 @@ class AnvilMQ:
                         reserving, job.wait_for_signal("restocked"), return_exceptions=True
                     )
                 await job.step("ship", effect, order, "ship")
-            except (Exception, CancelRequested):
+            except Exception, CancelRequested:
                 await job.step("refund", effect, order, "refund")
                 raise
 

@@ -100,7 +100,7 @@ def is_accepted(broker, document):
             broker.call(
                 "UpsertScheduler", scheduler=schedule_files.to_scheduler(document), dry_run=True
             )
-    except (ValueError, Failure):
+    except ValueError, Failure:
         return False
     return True
 

@@ -17,7 +17,7 @@ async def test_suspended_jobs_need_no_lease_statement_or_worker_until_they_are_d
         await rig.add(*[bundles.new_job()] * 200)
         worker = await rig.working(400)
         waits = [durable.sleep("nap", NAP_MS), durable.for_signal("go")] * 100
-        await rig.settle(*map(durable.suspend, worker.deliveries, waits))
+        await rig.settle(*map(durable.suspend, worker.deliveries, waits, strict=True))
         await rig.engine.advance(20_000)
         assert (await rig.broker.query(GetDemand(bundles.QUEUE))).runnable == 0
 

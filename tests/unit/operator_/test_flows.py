@@ -224,8 +224,7 @@ def deep_objects() -> None:
 
 @pytest.mark.usefixtures("deep_objects")
 async def test_deeply_nested_parameters_reach_the_broker(flows: OperatorHarness) -> None:
-    # The API server allows 10,000 levels. Python 3.13 can encode almost as many, less the depth of
-    # the C stack.
+    # The API server allows 10,000 levels.
     deep = json.loads("[" * 9_500 + "]" * 9_500)
     flows.api.put("FlowRun", make_run(params={"n": deep}))
     rejection = errors.from_code(3, "n: is nested too deep", reason="PARAMETER_INVALID")

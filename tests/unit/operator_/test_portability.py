@@ -88,6 +88,6 @@ def test_json_beyond_the_c_scanners_depth_limit_is_decoded(monkeypatch, request)
     request.addfinalizer(lambda: sys.setrecursionlimit(limit))
     monkeypatch.setattr(json, "_default_decoder", None)
     deep_json.install()
-    # The C scanner has no limit of its own in Python 3.11.
+    # The C scanner's own limit depends on the size of the stack.
     json._default_decoder.scan_once = overflow
     assert len(json.loads("[" * 10_002 + "]" * 10_002)) == 1

@@ -1,7 +1,6 @@
 """Finds and parses the repository's Python files."""
 
 import ast
-import gc
 from pathlib import Path
 from typing import Final
 
@@ -17,16 +16,7 @@ def python_files(*directories: str) -> list[Path]:
 
 
 def parse(path: Path) -> ast.Module:
-    """Parse a file with garbage collection disabled.
-
-    On CPython 3.11, a finalizer that compiles code during parsing causes "AST constructor recursion
-    depth mismatch".
-    """
-    gc.disable()
-    try:
-        return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
-    finally:
-        gc.enable()
+    return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
 
 
 def relative(paths: list[Path]) -> list[str]:

@@ -12,7 +12,6 @@ from typing import (
     TYPE_CHECKING,
     Annotated,
     Any,
-    Generic,
     Literal,
     NamedTuple,
     NotRequired,
@@ -61,7 +60,7 @@ class Cheque(BaseModel):
 @dataclass
 class Order:
     payment: Card | Cash
-    parent: "Order | None" = None
+    parent: Order | None = None
     total: int = field(default=0, init=False)
 
 
@@ -80,7 +79,7 @@ class Pair(NamedTuple):
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     items: list[T]
 
 
@@ -247,7 +246,7 @@ async def test_strict_mode_rejects_a_missing_result():
 
 async def test_worker_needs_only_the_payload_annotation(app):
 
-    async def scale(job: "Job", args: "Card", factor: "Real") -> "Real":
+    async def scale(job: Job, args: Card, factor: Real) -> Real:
         return args.number * factor
 
     double = app.job(queue="q", name="double")(functools.partial(scale, factor=2))

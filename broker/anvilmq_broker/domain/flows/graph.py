@@ -236,7 +236,7 @@ def _check_comparison(when: Condition, path: str) -> None:
     for option in when.options:
         try:
             msgspec.json.decode(option, type=str | int | float | bool | None)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             raise _Invalid(
                 field, "each value must be a string, a number, a boolean or null"
             ) from None

@@ -91,7 +91,7 @@ def without_nulls(parameters: Sequence[Parameter], given_json: bytes) -> bytes:
     """
     try:
         given = msgspec.json.decode(given_json, type=dict[str, msgspec.Raw])
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return given_json
     optional = {parameter.name for parameter in parameters if parameter.default_json is not None}
     kept = {
@@ -249,7 +249,7 @@ def _decode(text: str) -> Any:
     """Decode JSON. If it is invalid or too deep, return a sentinel that matches no type."""
     try:
         return msgspec.json.decode(text)
-    except (msgspec.DecodeError, UnicodeDecodeError, UnicodeEncodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, UnicodeEncodeError, RecursionError:
         return _INVALID_JSON
 
 

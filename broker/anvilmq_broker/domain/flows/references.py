@@ -149,7 +149,7 @@ class Source:
         if path not in self._members:
             try:
                 self._members[path] = _decode_members(value)
-            except (msgspec.DecodeError, RecursionError):
+            except msgspec.DecodeError, RecursionError:
                 self._members[path] = []
         return self._members[path]
 

@@ -280,7 +280,7 @@ def _comparable(text: bytes) -> object:
     """
     try:
         value = msgspec.json.decode(text, type=str | int | float | bool | None)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return object()
     return isinstance(value, bool), value
 
@@ -299,7 +299,7 @@ def items_of(step: Step, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
     """Return the items of a FOR_EACH step. Raise SubstitutionError if they are not an array."""
     try:
         return _decode_items(references.resolve(step.for_each, sources, MAX_INPUT_BYTES))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         raise SubstitutionError(
             f"the items must be an array, but {references.describe(step.for_each)} is not"
         ) from None

@@ -43,8 +43,6 @@ _JSON_SYNTAX: Final = {
     b"dollar": rb"(?:\$|\\u0024)",
     b"open": rb"[(\x03]",
     b"close": rb"[)\x04]",
-    # Keep this a character class: early Python 3.11 releases mismatch possessive quantifiers on
-    # groups.
     b"name": rb'[^()"\x03\x04]*+',
 }
 _JSON_TOKEN: Final = re.compile(
@@ -185,7 +183,7 @@ def render_json(data: bytes, values: Values, budget: Budget | None = None) -> by
     return _unmask(b"".join(_substitute(pieces, partial(_json_replacement, values=values), budget)))
 
 
-def _substitute(
+def _substitute[AnyStr: (bytes, str)](
     pieces: list[AnyStr], replace: Callable[[AnyStr], AnyStr], budget: Budget | None
 ) -> list[AnyStr]:
     """Replace the placeholders, which are at the odd indexes. The size budget is checked before

@@ -589,7 +589,7 @@ def _hash_supplied(name: str, text: str) -> bytes:
     """Hash the supplied parameters, falling back to the raw string if they cannot be decoded."""
     try:
         return _sha((name, msgspec.json.decode(text or "{}")))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return _sha((name, text))
 
 

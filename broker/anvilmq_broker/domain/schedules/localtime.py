@@ -53,7 +53,7 @@ def has_data() -> bool:
     """Check that time zone data is installed by looking up a known daylight saving offset."""
     try:
         berlin = ZoneInfo.no_cache("Europe/Berlin")
-    except (ZoneInfoNotFoundError, ValueError):
+    except ZoneInfoNotFoundError, ValueError:
         return False
     return datetime(2020, 7, 1, tzinfo=berlin).utcoffset() == timedelta(hours=2)
 

@@ -248,7 +248,7 @@ def _parse_flow_target(target: pb.FlowTarget, field: str) -> FlowTarget:
             raise parameter_invalid(f"{field}.parameters_json", nesting.TOO_DEEP)
         try:
             msgspec.json.decode(text, type=dict[str, Any])
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             raise parameter_invalid(
                 f"{field}.parameters_json", "must be a JSON object, such as {}"
             ) from None

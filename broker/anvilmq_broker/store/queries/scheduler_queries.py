@@ -7,7 +7,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Sequence
 from operator import attrgetter, itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -45,7 +45,6 @@ PAGE_BYTES: Final = 3 << 20
 _ROWS: Final = 500
 _RECENT_RUNS: Final = 20
 
-Record = TypeVar("Record", SchedulerRecord, DefinitionRecord)
 Cursor = tuple[str, str, str, int, str]
 """The owner's kind, namespace and name, followed by the definition's type and name."""
 
@@ -92,7 +91,9 @@ def record(db: Database, definition: Scheduler, now_ms: int) -> SchedulerRecord:
     return _with_health(db, [scheduler], now_ms)[0]
 
 
-def _with_health(db: Database, records: list[Record], now_ms: int) -> list[Record]:
+def _with_health[Record: (SchedulerRecord, DefinitionRecord)](
+    db: Database, records: list[Record], now_ms: int
+) -> list[Record]:
     names = [
         item.name
         if isinstance(item, SchedulerRecord) or item.type == DefinitionType.SCHEDULER

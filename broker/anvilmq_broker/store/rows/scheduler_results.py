@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from datetime import date
-from typing import Final
+from typing import Any, Final
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job
@@ -162,7 +162,8 @@ def load_undone(db: Database, specs: dict[str, SchedulerSpec]) -> dict[str, Undo
     for name, oldest_ms, oldest_day, is_old, day, *counts in rows:
         if oldest_ms is not None and _has_records(specs[name], day, oldest_ms, oldest_day, is_old):
             # A count is negative if a tick changed after its day had been pruned.
-            days[name].append(DayCounts(day, *(max(count, 0) for count in counts)))
+            values: list[Any] = [max(count, 0) for count in counts]
+            days[name].append(DayCounts(day, *values))
     return {name: _to_undone(specs[name], counts) for name, counts in days.items()}
 
 

@@ -265,7 +265,7 @@ class FlowPoller:
             inspection = await runs.inspect_flow(
                 self._ctx.brokers, entry.key.namespace, entry.flow_id, pooled
             )
-        except (errors.Unavailable, errors.DeadlineExceeded):
+        except errors.Unavailable, errors.DeadlineExceeded:
             raise
         except errors.AnvilError as error:
             # One flow that cannot be inspected must not hide the progress of the others.

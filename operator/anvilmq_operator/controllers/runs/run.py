@@ -320,7 +320,7 @@ async def _cancel(ctx: Context, resource: model.Resource) -> str | None:
         flow_id = plan.flow_id(resource) or await _run(ctx, resource)
         request = definitions.cancel_request(flow_id, resource.key)
         await ctx.brokers.call(resource.key.namespace, Admin.cancel_flow, request)
-    except (errors.NotFound, model.Malformed):
+    except errors.NotFound, model.Malformed:
         return None
     except errors.AnvilError as error:
         # A permanently rejected run never created a flow.

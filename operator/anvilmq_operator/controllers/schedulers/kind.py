@@ -189,7 +189,7 @@ async def _sync_previous(
             response = await ctx.brokers.call(namespace, Admin.upsert_scheduler, upsert)
             await tick_warnings.post(ctx, resource, response.warnings)
             stored = response.scheduler
-    except (errors.NotFound, errors.InvalidArgument):
+    except errors.NotFound, errors.InvalidArgument:
         # The previous generation is gone or has become invalid too, so it cannot create runs.
         return status
     state = "suspended" if suspend else "still running"

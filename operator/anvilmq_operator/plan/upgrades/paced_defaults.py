@@ -64,7 +64,7 @@ def decode(text: str) -> Values | None:
         present = msgspec.json.decode(text, type=dict[str, Any])
         values = {path: present.get(path) for path in FIELDS}
         return values_of(with_values(model.BrokerDefaults(), values))
-    except (msgspec.DecodeError, model.Malformed):
+    except msgspec.DecodeError, model.Malformed:
         return None
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -33,7 +33,6 @@ CRASH_GRACE_MS: Final = 60_000
 """A container that fails earlier in a trial, as after one failed pull, may still recover."""
 _SECTIONS: Final = ("defaults", "runner")
 """The parts of a release whose fields are proven separately."""
-_Record = TypeVar("_Record")
 
 
 class Trial(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -319,7 +318,7 @@ def _encode(record: Any) -> str:
     return msgspec.json.encode(record, order="sorted").decode()
 
 
-def _decode(text: str, type: type[_Record]) -> _Record | None:
+def _decode[Record](text: str, type: type[Record]) -> Record | None:
     try:
         return msgspec.json.decode(text, type=type)
     except msgspec.DecodeError:

@@ -71,7 +71,7 @@ class ChildProcess:
         was_alive = self.is_alive
         try:
             message = self._connection.recv() if self._connection.poll(POLL_S) else None
-        except (EOFError, OSError):
+        except EOFError, OSError:
             message, was_alive = None, False
         if message is None and not was_alive:
             stack = self._reap()

@@ -7,7 +7,7 @@ import functools
 import importlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -16,8 +16,6 @@ from anvilmq._transport import threads
 from anvilmq._transport.settings import parse_url
 from anvilmq.app import Anvil
 from anvilmq.contrib.celery import _internals
-
-T = TypeVar("T")
 
 SCHEMES: Final = ("anvilmq://", "anvilmqs://")
 CREDENTIALS: Final = ("token", "token_file", "ca_file", "client_cert_file", "client_key_file")
@@ -63,7 +61,7 @@ def find_celery(url: str) -> Any:
     )
 
 
-def blocking(call: Callable[[], T]) -> T:
+def blocking[T](call: Callable[[], T]) -> T:
     """Run blocking SDK calls even inside an event loop, where Celery allows them and the SDK does
     not.
     """

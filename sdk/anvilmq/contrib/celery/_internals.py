@@ -187,6 +187,6 @@ def _has(path: str, parameters: list[str]) -> bool:
             value = getattr(value, name)
         if parameters:  # Binding also accepts the wrappers that tracing libraries install.
             inspect.signature(value).bind_partial(**dict.fromkeys(parameters))
-    except (ImportError, AttributeError, TypeError):
+    except ImportError, AttributeError, TypeError:
         return False
     return True

@@ -53,7 +53,7 @@ def to_payload(message: Mapping[str, Any]) -> Payload:
             "started": False,
             "message": msgspec.json.decode(envelope),
         }
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return {**body, "id": message["headers"]["id"], "started": False, "message": envelope}
 
 

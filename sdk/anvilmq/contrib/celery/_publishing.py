@@ -112,7 +112,7 @@ class _Add:
             self.reference.add_sync(self.payload, **self.options)
 
     async def send(self) -> None:
-        options = self.options | {"timeout": None}
+        options: dict[str, Any] = {**self.options, "timeout": None}
         if (await self.reference.add(self.payload, custom_id=self.task_id, **options)).existing:
             await self.reference.add(self.payload, **options)
 

@@ -226,7 +226,7 @@ def _is_taken(anvil: Anvil, celery: Any, name: str, entry: Any) -> bool:
     request = wire.GetSchedulerRequest(name=name)
     try:
         job = anvil.client.call(wire.GetSchedulerResponse, request).result().scheduler.spec.job
-    except (errors.NotFound, errors.PermissionDenied):
+    except errors.NotFound, errors.PermissionDenied:
         return False  # The broker itself refuses to overwrite a scheduler of a forbidden queue.
     if _is_own(celery, job.queue, job.name):
         return False

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 
 from django import db
 from django.apps import apps as installed_apps
@@ -24,10 +24,8 @@ from anvilmq_proto.v1 import types_pb2
 
 __all__ = ["add", "add_relay"]
 
-A = TypeVar("A")
 
-
-def add(
+def add[A](
     job: JobRef[A, Any],
     args: A,
     *,

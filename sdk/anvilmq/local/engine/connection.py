@@ -15,13 +15,11 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent import futures
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import docker
 
 from anvilmq.local.engine import podman, settings
-
-T = TypeVar("T")
 
 ERRORS: Final = (docker.errors.DockerException, OSError)
 """The exceptions of a failed call. Those of the `requests` package are OSErrors."""
@@ -75,7 +73,7 @@ class Engine:
         self.mounts_sub_paths: bool = has_sub_path_option and not self.is_podman
         self._pending: set[futures.Future[Any]] = set()
 
-    async def call(self, function: Callable[..., T], *args: Any, **options: Any) -> T:
+    async def call[T](self, function: Callable[..., T], *args: Any, **options: Any) -> T:
         """Run a short blocking call in a thread, and return its result.
 
         Cancelling the caller does not stop the call, so it is tracked for `wait_for_pending_calls`.
@@ -85,7 +83,7 @@ class Engine:
         future.add_done_callback(self._pending.discard)
         return await asyncio.wrap_future(future)
 
-    async def call_long_running(self, function: Callable[[], T]) -> T:
+    async def call_long_running[T](self, function: Callable[[], T]) -> T:
         """Run a long blocking call, such as an image pull, in a thread. `wait_for_pending_calls`
         ignores it.
         """
@@ -118,7 +116,7 @@ def _root_cause(error: BaseException) -> object:
     return error
 
 
-def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
+def _in_thread[T](function: Callable[[], T]) -> futures.Future[T]:
     """Run a function in a new daemon thread, and return the future of its result.
 
     A thread pool is not used, because each running container occupies a thread and could fill it.

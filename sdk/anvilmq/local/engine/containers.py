@@ -59,7 +59,7 @@ class Container:
             self.start_error = explain(error)
             return
         # `frames.close()` shuts the socket down, which macOS refuses once the peer has finished.
-        # It also leaves the response open, whose finalizer then fails on Python 3.13 and newer.
+        # It also leaves the response open, whose finalizer then fails.
         response = frames._response  # noqa: SLF001 - the package has no other way to close it
 
         def copy() -> None:
@@ -173,7 +173,7 @@ class Container:
                 exit_code, output = await self._engine.call_long_running(
                     lambda: self._execute(["cat", "/proc/net/tcp", "/proc/net/tcp6"])
                 )
-        except (TimeoutError, docker.errors.APIError):
+        except TimeoutError, docker.errors.APIError:
             return False
         if exit_code in (126, 127):  # The program is not executable, or was not found.
             remedy = "use an exec probe, or stub the step"

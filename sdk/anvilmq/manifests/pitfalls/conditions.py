@@ -76,5 +76,5 @@ def _as_json_result(option: Any) -> str | None:
         return None
     try:
         return json.dumps(msgspec.json.decode(option, type=bool | int | float))
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None

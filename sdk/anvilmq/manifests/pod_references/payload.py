@@ -45,7 +45,7 @@ def detach(payload: str) -> tuple[str, dict[str, msgspec.Raw] | None]:
         members = msgspec.json.decode(payload, type=dict[str, msgspec.Raw])
         reserved = bytes(members.pop(RESERVED))
         values = msgspec.json.decode(reserved, type=dict[str, msgspec.Raw])
-    except (KeyError, msgspec.DecodeError, ValueError, RecursionError):
+    except KeyError, msgspec.DecodeError, ValueError, RecursionError:
         return payload, None
     # `attach` adds the key _NO_DATA if the step had no data, so the pod gets "" and not "{}".
     if _NO_DATA in values and not members:

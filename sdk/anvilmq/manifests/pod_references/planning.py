@@ -154,7 +154,7 @@ def data_of(job: specs.JobTemplate) -> Any:
         return job.data
     try:
         return msgspec.json.decode(job.data_json or "{}")
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
 
 

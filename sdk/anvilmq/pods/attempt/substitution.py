@@ -185,7 +185,7 @@ def _substitute(text: str, payload: str, flow_values: Mapping[str, str], subject
             field_path = match[1].split(".")[1:]  # `data.user.id` becomes ["user", "id"].
             try:
                 value = _lookup(payload, field_path)
-            except (LookupError, msgspec.DecodeError, ValueError, RecursionError):
+            except LookupError, msgspec.DecodeError, ValueError, RecursionError:
                 problem = f"{subject} needs {reference}, but the payload has no such field; add it"
                 raise PayloadUnusable(problem) from None
         else:

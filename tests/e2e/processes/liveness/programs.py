@@ -141,7 +141,7 @@ class Program:
         try:
             async with aiohttp.request("GET", url, timeout=aiohttp.ClientTimeout(20)) as response:
                 return response.status == 200
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return False
 
 

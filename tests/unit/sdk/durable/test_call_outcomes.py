@@ -38,7 +38,7 @@ class Race:
                         await job.wait_for_signal(name)
                     else:
                         await job.call(name, child.spec(name))
-                except (errors.JobFailed, errors.JobNotFound):
+                except errors.JobFailed, errors.JobNotFound:
                     pass
                 order.append(name)
 

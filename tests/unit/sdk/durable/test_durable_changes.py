@@ -97,7 +97,7 @@ async def test_patch_on_a_discarded_path_holds_nothing(shop, cause):
         try:
             await job.step("charge", failing(shop.effects, "charge", cause, times=bool(cause)))
             await job.wait_for_signal("go")
-        except (Exception, CancelRequested):
+        except Exception, CancelRequested:
             if await job.patched("notify") and not isinstance(cause, Release):
                 await shop.step(job, "notify")
             raise

@@ -37,7 +37,7 @@ Context = Any
 Get = Callable[[wire.GetJobRequest, Context], Awaitable[wire.GetJobResponse]]
 Add = Callable[
     [AsyncIterator[wire.AddJobStreamRequest], Context],
-    AsyncGenerator[wire.AddJobStreamResponse, None],
+    AsyncGenerator[wire.AddJobStreamResponse],
 ]
 
 
@@ -55,7 +55,7 @@ async def echo_job(request: wire.GetJobRequest, context: Context) -> wire.GetJob
 
 async def echo_ids(
     requests: AsyncIterator[wire.AddJobStreamRequest], context: Context
-) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+) -> AsyncGenerator[wire.AddJobStreamResponse]:
     async for request in requests:
         yield wire.AddJobStreamResponse(
             job_ids=[f"{request.seq}-{index}" for index in range(len(request.jobs))]
@@ -250,7 +250,7 @@ async def test_closing_a_stream_cancels_the_call_and_closes_requests() -> None:
 
     async def hang(
         requests: AsyncIterator[Any], context: Context
-    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    ) -> AsyncGenerator[wire.AddJobStreamResponse]:
         try:
             async for _ in requests:
                 yield wire.AddJobStreamResponse()
@@ -275,7 +275,7 @@ async def test_closing_a_stream_cancels_the_call_and_closes_requests() -> None:
 async def test_aborted_stream_raises_the_server_error() -> None:
     async def breaks(
         requests: AsyncIterator[Any], context: Context
-    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    ) -> AsyncGenerator[wire.AddJobStreamResponse]:
         # Wait for the client's last write, because grpcio can lose the status of an abort that
         # races with one.
         assert [request.seq async for request in requests] == [1, 2, 3]
@@ -366,7 +366,7 @@ async def test_deleted_ca_file_is_reported(tmp_path: Path) -> None:
 async def test_large_messages_round_trip() -> None:
     async def echo(
         requests: AsyncIterator[Any], context: Context
-    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    ) -> AsyncGenerator[wire.AddJobStreamResponse]:
         async for request in requests:
             yield wire.AddJobStreamResponse(job_ids=[request.jobs[0].data.decode()])
 
@@ -453,7 +453,7 @@ async def test_pending_calls_raise_closed_on_close() -> None:
 
     async def read(
         requests: AsyncIterator[Any], context: Context
-    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    ) -> AsyncGenerator[wire.AddJobStreamResponse]:
         async for _ in requests:
             asked.release()
         yield wire.AddJobStreamResponse()
@@ -502,10 +502,8 @@ async def test_expired_certificate_has_its_own_remedy(tmp_path: Path) -> None:
         async with connected(tls_url, ca_file=tmp_path / "ca.crt") as channel:
             with pytest.raises(errors.Unavailable, match="has expired") as caught:
                 await get(channel)
-    reports_the_cause = not grpc.__version__.startswith("1.62.")
-    if reports_the_cause:
-        assert "Renew the broker's certificate" in describe_error(caught.value)
-        assert "CA_FILE" not in describe_error(caught.value)
+    assert "Renew the broker's certificate" in describe_error(caught.value)
+    assert "CA_FILE" not in describe_error(caught.value)
 
 
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])

@@ -87,7 +87,7 @@ def _chain_from_headers(packed: bytes | None) -> bytes | None:
     try:
         headers = msgspec.msgpack.decode(packed or b"", type=dict[str, str])
         job_id = int(headers["anvilmq-failed-id"].translate(_CROCKFORD_TO_PYTHON), 32)
-    except (KeyError, ValueError, msgspec.DecodeError):
+    except KeyError, ValueError, msgspec.DecodeError:
         return None
     created_ms, number = divmod(job_id, 1 << _NUMBER_BITS)
     if not (0 <= created_ms < _MAX_NUMBER and number < _MAX_NUMBER):
@@ -103,6 +103,6 @@ def _failed_number(chain: bytes) -> int:
     """Return the number of the job that failed last, or 0 if the chain is damaged."""
     try:
         number, _ = msgspec.msgpack.decode(chain, type=list[_Failure])[-1].ref
-    except (IndexError, msgspec.DecodeError):
+    except IndexError, msgspec.DecodeError:
         return 0
     return number

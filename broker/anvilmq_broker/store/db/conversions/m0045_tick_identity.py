@@ -82,7 +82,7 @@ def convert(db: Database) -> None:
     for number, packed, next_ms, last_ms, backlog, repair in paging.rows(db, _SCHEDULERS, page=10):
         try:
             spec = msgspec.msgpack.decode(packed, type=_Spec)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             spec = _Spec(cron="@manual")
         scheduler = _Scheduler(db, number, spec)
         scheduler.count_undated_ticks()

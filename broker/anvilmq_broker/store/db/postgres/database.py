@@ -328,7 +328,7 @@ class PostgresDatabase(Database):
         try:
             values = [
                 *map(encoding.scalar, args),
-                *map(encoding.array, statement.row.values(), columns),
+                *map(encoding.array, statement.row.values(), columns, strict=False),
             ]
         except Constraint:
             # Report errors in statement order, and leave none to interrupt the caller's rollback.

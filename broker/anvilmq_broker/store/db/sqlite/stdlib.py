@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import sys
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from functools import cache
@@ -15,9 +14,6 @@ from anvilmq_broker.store.db.sqlite.connection import Connection, translate
 
 MIN_SQLITE_VERSION: Final = (3, 38)
 """The first version with the ->> operator."""
-
-_NEEDS_NAMED_ARGUMENTS: Final = (3, 12) <= sys.version_info < (3, 12, 4)
-"""These versions mistake ?1 for a named placeholder, and warn when it is bound from a sequence."""
 
 
 @cache
@@ -73,7 +69,4 @@ class StdlibConnection(Connection):
 
     def _fetch(self, sql: str, args: Sequence[Scalar]) -> list[Row]:
         connection: sqlite3.Connection = self._inner
-        if _NEEDS_NAMED_ARGUMENTS and "?1" in sql:
-            named_args = {str(number): arg for number, arg in enumerate(args, 1)}
-            return connection.execute(sql, named_args).fetchall()
         return connection.execute(sql, args).fetchall()
