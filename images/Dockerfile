@@ -1,7 +1,7 @@
 # The AnvilMQ image: the broker, operator, dashboard, CLI and WorkerPool runner. It is also a base for Python workers.
 # It starts the broker by default. The chart and the operator select the other programs.
 # Run this in the repository root: docker build --file images/Dockerfile --tag anvilmq .
-ARG BASE=docker.io/library/python:3.13-slim
+ARG BASE=docker.io/library/python:3.14-slim
 # An empty value skips compiling libSQL.
 ARG LIBSQL_LIBRARY=/opt/anvilmq/lib/libsql/libsqlite3.so.0
 

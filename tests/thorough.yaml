@@ -207,7 +207,7 @@ deployments:
   shares_cluster: true
   run:
     - >-
-      $BIN/uv pip install --quiet --python=$BIN/python --python-version=3.13 --target=build/celery-packages
+      $BIN/uv pip install --quiet --python=$BIN/python --python-version=3.14 --target=build/celery-packages
       celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
     - npm ci --prefix clients/node --ignore-scripts --no-audit --no-fund && npm run build --prefix clients/node
     - $BIN/python -m tests.support.alertmanager

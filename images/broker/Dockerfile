@@ -1,6 +1,6 @@
 # The broker under its own name. The build stage matches images/Dockerfile, so the two share their cached layers.
 # Run this in the repository root: docker build --file images/broker/Dockerfile --tag anvilmq-broker .
-ARG BASE=docker.io/library/python:3.13-slim
+ARG BASE=docker.io/library/python:3.14-slim
 # An empty value skips compiling libSQL.
 ARG LIBSQL_LIBRARY=/opt/anvilmq/lib/libsql/libsqlite3.so.0
 

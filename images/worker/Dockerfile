@@ -1,6 +1,6 @@
 # A smaller base image for workers, with only the SDK, the CLI and pip. examples/worker shows how to extend it.
 # Run this in the repository root: docker build --file images/worker/Dockerfile --tag anvilmq-worker .
-ARG BASE=docker.io/library/python:3.13-slim
+ARG BASE=docker.io/library/python:3.14-slim
 
 FROM ${BASE} AS build
 ARG PIP_INDEX_URL=""

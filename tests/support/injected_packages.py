@@ -29,7 +29,7 @@ if __name__ == "__main__":
     # The exporter brings its own protobuf, requests and urllib3, which shadow those of the image.
     install(
         FOR_CLUSTER,
-        "--python-version=3.13",
+        f"--python-version={settings.PYTHON_VERSION}",
         f"opentelemetry-instrumentation-botocore=={_VERSION}",
         "opentelemetry-exporter-otlp-proto-http",
     )

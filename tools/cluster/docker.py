@@ -1,9 +1,9 @@
 """Provide a real Docker engine for the image tests: the user's own, or a private one from Debian's
 packages.
 
-The private engine runs in a network namespace without an external route. Its `python:3.13-slim` is
-assembled from Debian's packages, and its builds take the locked wheels from a server on the
-engine's bridge. They skip the libSQL library, which needs crates.io.
+The private engine runs in a network namespace without an external route. Its `python:3.14-slim` is
+assembled from Debian and conda-forge packages, and its builds take the locked wheels from a server
+on the engine's bridge. They skip the libSQL library, which needs crates.io.
 """
 
 import hashlib
@@ -31,8 +31,10 @@ _PROGRAMS: Final = (
 """Programs that also run on Debian 12. The packaged runc does not, so the host provides that."""
 _BRIDGE: Final = "172.17.0.1"
 _WHEELS_PORT: Final = 8000
+_BASE: Final = offline.python_base_name(settings.PYTHON_VERSION)
+_BASE_ARCHIVE: Final = _HOME / f"{_BASE.replace(':', '-')}.tar"
 _BASE_DOCKERFILE: Final = f"""
-FROM anvilmq-debian
+FROM {_BASE}
 RUN mkdir /etc/uv \\
  && printf '[global]\\nno-index = true\\nfind-links = %s\\ntrusted-host = {_BRIDGE}\\n' "$WHEELS" > /etc/pip.conf \\
  && printf 'no-index = true\\nfind-links = ["%s"]\\n' "$WHEELS" > /etc/uv/uv.toml
@@ -87,17 +89,17 @@ def _unpack() -> None:
     ]:
         packages.install_from_debian(*("iproute2" if name == "ip" else name for name in missing))
     stamp, root = _HOME / "unpacked", _HOME / "root"
-    if stamp.exists():
+    if stamp.exists() and stamp.read_text() == _BASE:
         return
-    progress("Unpacking Docker and a base image from Debian's packages (about 2 minutes)")
+    progress("Unpacking Docker and assembling a base image (about 2 minutes)")
     for directory in (root, _HOME / "bin"):
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir()
     run("mmdebstrap", "--variant=extract", f"--include={_PACKAGES}", offline.DEBIAN_RELEASE, root)
     for program in _PROGRAMS:
         (_HOME / "bin" / Path(program).name).symlink_to(root / "usr" / program)
-    offline.assemble_debian(offline.PYTHON_DEBIAN_PACKAGES, _HOME / "debian.tar", *offline.SLIM)
-    stamp.touch()
+    offline.assemble_python_base(settings.PYTHON_VERSION, _BASE_ARCHIVE)
+    stamp.write_text(_BASE)
 
 
 def _download_wheels() -> Path:
@@ -117,7 +119,7 @@ def _download_wheels() -> Path:
         flags = (
             "--all-extras",
             f"--constraints={locks[0]}",
-            "--python-version=3.13",
+            f"--python-version={settings.PYTHON_VERSION}",
             "--no-annotate",
         )
         with tempfile.TemporaryDirectory(dir=_HOME) as directory:
@@ -127,7 +129,7 @@ def _download_wheels() -> Path:
                 "download",
                 "--no-deps",
                 "--only-binary=:all:",
-                "--python-version=3.13",
+                f"--python-version={settings.PYTHON_VERSION}",
                 "--requirement",
                 pins,
             )
@@ -172,8 +174,8 @@ def _private_engine(wheels: Path, *, newest: bool) -> Iterator[dict[str, str]]:
             with services.running(
                 sys.executable, *server, log=_HOME / "wheels.log", env=environment
             ):
-                if not run("docker", "images", "--quiet", "anvilmq-debian", env=environment):
-                    run("docker", "import", _HOME / "debian.tar", "anvilmq-debian", env=environment)
+                if not run("docker", "images", "--quiet", _BASE, env=environment):
+                    run("docker", "import", _BASE_ARCHIVE, _BASE, env=environment)
                 base = Engine("docker").base_image()
                 run(
                     "docker", "build", f"--tag={base}", "-", stdin=_BASE_DOCKERFILE, env=environment

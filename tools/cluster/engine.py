@@ -49,9 +49,9 @@ class Engine:
         """Install the container engine where possible, and check that it works."""
         self("info")
 
-    def base_image(self) -> str:
+    def base_image(self, python_version: str = settings.PYTHON_VERSION) -> str:
         """Return the Python image that the project's images are built on."""
-        return "docker.io/library/python:3.13-slim"
+        return f"docker.io/library/python:{python_version}-slim"
 
     def build_flags(self) -> list[str]:
         """Return the flags that every build needs with this engine."""

@@ -2,7 +2,6 @@
 network.
 """
 
-import ctypes
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +12,6 @@ from tools.cluster import settings
 from tools.cluster.commands import run
 
 _DIRECTORY: Final = Path("/run/netns")
-_CLONE_NEWNET: Final = 0x40000000
 
 
 def create(name: str = settings.CLUSTER_NAME) -> None:
@@ -39,11 +37,11 @@ def entered(name: str = settings.CLUSTER_NAME) -> Iterator[None]:
         Path("/proc/thread-self/ns/net").open("rb") as original,
         (_DIRECTORY / name).open("rb") as isolated,
     ):
-        _setns(isolated.fileno())
+        os.setns(isolated, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            _setns(original.fileno())
+            os.setns(original, os.CLONE_NEWNET)
 
 
 @contextmanager
@@ -55,10 +53,3 @@ def temporary(name: str) -> Iterator[None]:
             yield
     finally:
         delete(name)
-
-
-def _setns(descriptor: int) -> None:
-    libc = ctypes.CDLL(None, use_errno=True)  # os.setns requires Python 3.12.
-    if libc.setns(descriptor, _CLONE_NEWNET) != 0:
-        errno = ctypes.get_errno()
-        raise OSError(errno, f"cannot enter the network namespace: {os.strerror(errno)}")

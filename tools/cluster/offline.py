@@ -2,8 +2,11 @@
 
 import hashlib
 import os
+import shlex
 import tempfile
+from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from string import Template
 from typing import Any, Final
@@ -18,13 +21,14 @@ _SHARED: Final = settings.STATE / "shared"
 _NODE_FILES: Final = Path(__file__).with_name("node")
 _VERSION: Final = packages.KUBERNETES_VERSION
 DEBIAN_RELEASE: Final = "trixie"
-# grpcio links against libstdc++.
-PYTHON_DEBIAN_PACKAGES: Final = "apt,python3-venv,ca-certificates,libstdc++6"
-SLIM: Final = (
-    *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale")),
-    '--customize-hook=find "$1/usr/lib" -name "*.pyc" -delete',
+_PYTHON_SCRIPT: Final = Path(__file__).with_name("python-base.sh")
+_PYTHON_DEBIAN_PACKAGES: Final = (
+    "apt,ca-certificates,netbase,tzdata,libffi8,libreadline8t64,libsqlite3-0,libssl3t64,libstdc++6"
 )
-"""Omits files that python:3.13-slim also lacks."""
+_SLIM: Final = tuple(
+    f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale")
+)
+"""Omits files that python:slim also lacks."""
 _NODE_DEBIAN_PACKAGES: Final = "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
 _NODE_CONDA_PACKAGES: Final = (
     *(f"kubernetes-{part}={_VERSION}" for part in ("server", "node", "client")),
@@ -79,8 +83,10 @@ class OfflineEngine(Engine):
                 Template((MANIFESTS / name).read_text()).substitute(home=_HOME)
             )
 
-    def base_image(self) -> str:
-        return self._debian_image(PYTHON_DEBIAN_PACKAGES, *SLIM)
+    def base_image(self, python_version: str = settings.PYTHON_VERSION) -> str:
+        return self._imported_image(
+            python_base_name(python_version), partial(assemble_python_base, python_version)
+        )
 
     def build_flags(self) -> list[str]:
         # Builds download packages, so they use the host's network, name servers and root
@@ -145,7 +151,10 @@ class OfflineEngine(Engine):
             "control-plane": _CONTROL_PLANE_TAGS,
             "pause": [_PAUSE_TAG],
         }
-        base = self._debian_image(_NODE_DEBIAN_PACKAGES)
+        base = self._imported_image(
+            f"debian:{DEBIAN_RELEASE}-{_digest(_NODE_DEBIAN_PACKAGES)}",
+            partial(_assemble_debian, _NODE_DEBIAN_PACKAGES),
+        )
         for target, tags in targets.items():
             progress(f"Building the {target} image")
             flags = [
@@ -160,18 +169,32 @@ class OfflineEngine(Engine):
             archive.replace(self._system_images)
         progress("Starting the node")
 
-    def _debian_image(self, include: str, *flags: str) -> str:
-        base = f"localhost/debian:{DEBIAN_RELEASE}-{_digest(include, *flags)}"
-        if not self("images", "--quiet", base).strip():
-            progress(f"Assembling a Debian base image with {include}")
+    def _imported_image(self, name: str, assemble: Callable[[Path], None]) -> str:
+        image = f"localhost/{name}"
+        if not self("images", "--quiet", image).strip():
+            progress(f"Assembling the base image {name}")
             with tempfile.TemporaryDirectory(dir=_HOME) as directory:
-                archive = Path(directory, "debian.tar")
-                assemble_debian(include, archive, *flags)
-                self("import", archive, base)
-        return base
+                archive = Path(directory, "base.tar")
+                assemble(archive)
+                self("import", archive, image)
+        return image
 
 
-def assemble_debian(include: str, archive: Path, *flags: str) -> None:
+def python_base_name(python_version: str) -> str:
+    """Return an image name for the stand-in for python:slim, which changes with its recipe."""
+    recipe = _digest(DEBIAN_RELEASE, _PYTHON_DEBIAN_PACKAGES, *_SLIM, _PYTHON_SCRIPT.read_text())
+    return f"anvilmq-python:{python_version}-{recipe}"
+
+
+def assemble_python_base(python_version: str, archive: Path) -> None:
+    """Write a stand-in for python:slim to a tar archive: Debian with conda-forge's Python."""
+    prefix = settings.CACHE / f"python-{python_version}"
+    packages.install_from_conda(prefix, f"python={python_version}")
+    script = shlex.join(["sh", str(_PYTHON_SCRIPT), str(prefix)])
+    _assemble_debian(_PYTHON_DEBIAN_PACKAGES, archive, *_SLIM, f'--customize-hook={script} "$1"')
+
+
+def _assemble_debian(include: str, archive: Path, *flags: str) -> None:
     """Write a minimal Debian file system, with these comma-separated packages, to a tar archive."""
     run(
         "mmdebstrap", "--variant=essential", f"--include={include}", *flags, DEBIAN_RELEASE, archive

@@ -16,6 +16,9 @@ KUBECONFIG: Final = STATE / "kubeconfig"
 AUDIT_LOG: Final = STATE / "audit" / "audit.log"
 VOLUMES: Final = STATE / "volumes"
 
+PYTHON_VERSION: Final = "3.14"
+"""The Python version of the images."""
+
 CLUSTER_NAME: Final = "anvilmq-e2e"
 CONTROL_PLANE: Final = f"{CLUSTER_NAME}-control-plane"
 ON_CONTROL_PLANE: Final = {

@@ -114,11 +114,11 @@ def test_every_locked_dependency_has_an_arm64_wheel(tmp_path):
     ]
     flags += [
         "--only-binary=:all:",
-        "--python-version=3.13",
+        "--python-version=3.14",
         "--python-platform=aarch64-manylinux_2_34",
     ]
     run(Path(sys.executable).with_name("uv"), "pip", "install", "--target", tmp_path, *flags)
-    assert list(tmp_path.glob("grpc/**/*.cpython-313-aarch64-linux-gnu.so"))
+    assert list(tmp_path.glob("grpc/**/*.cpython-314-aarch64-linux-gnu.so"))
 
 
 @pytest.mark.parametrize(

@@ -64,5 +64,8 @@ def _build_released_image(engine):
         checkout = Path(directory)
         extract(checkout)
         dockerfile = checkout / "images" / "Dockerfile"
+        # An upgrade may also change the version of Python, so the release keeps its own.
+        base = engine.base_image(re.search(r"python:([\d.]+)-slim", dockerfile.read_text())[1])
         # Compiling libSQL takes minutes, and the libsql package writes the same files.
-        engine.build("--build-arg=LIBSQL_LIBRARY=", "--tag", IMAGE, "--file", dockerfile, checkout)
+        flags = ("--build-arg=LIBSQL_LIBRARY=", "--tag", IMAGE, "--file", dockerfile)
+        engine.build(*flags, checkout, base=base)
