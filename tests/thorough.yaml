@@ -114,7 +114,7 @@ extras:
   needs: [Python 3.14, micromamba]
   run:
     - make extras
-    - $BIN/uv pip install --quiet --python=$BIN/python --no-deps --target=build/mysql-packages pymysql==1.1.2
+    - $BIN/uv pip install --quiet --python=$BIN/python --no-deps --target=build/mysql-packages pymysql==1.2.4
     - $BIN/python -m tests.support.mysql
     - >-
       ANVILMQ_TEST_OUTBOX=mysql PYTHONPATH=build/mysql-packages
@@ -138,7 +138,7 @@ durable-peers:
   run:
     - >-
       $BIN/uv pip install --quiet --python=$BIN/python --no-deps --target=build/temporal-packages
-      temporalio==1.38.0 nexus-rpc==1.6.0
+      temporalio==1.39.0 nexus-rpc==1.6.0
     - PYTHONPATH=build/temporal-packages make unit JOBS=0 ARGS=tests/e2e/temporal
     - $BIN/python -m tests.support.postgres
     - make unit JOBS=0 ARGS=tests/e2e/dbos
