@@ -20,7 +20,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -112,7 +111,7 @@ func run(client pb.WorkerServiceClient, job *pb.Delivery) {
 	if !found {
 		// Another worker may have the handler, for example during a deployment.
 		settle(client, job, &pb.Settlement{
-			Outcome: pb.SettleOutcome_SETTLE_OUTCOME_RELEASE, DelayMs: 5000, NoHandler: proto.Bool(true),
+			Outcome: pb.SettleOutcome_SETTLE_OUTCOME_RELEASE, DelayMs: 5000, NoHandler: new(true),
 		})
 		return
 	}
