@@ -44,7 +44,7 @@ def build(registry: str) -> None:
             f"REGISTRY must be a lowercase host with an optional path, such as registry.example.com/team, got {registry!r}"
         )
     if not shutil.which("npm"):
-        raise CommandError("npm was not found; install Node.js 20 or newer")
+        raise CommandError("npm was not found; install Node.js 26 or newer")
     engine = lifecycle.select_engine()
     engine.install()
     packages.install_clients()

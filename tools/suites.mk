@@ -40,8 +40,8 @@ e2e-celery: $(STAMP) ## Run the same scenarios on Celery with Redis and on Anvil
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.redis_server
 	@UV=$(BIN)/uv tools/test-celery.sh $(call tests_in,tests/e2e/celery) $(JUNIT) $(ARGS)
 
-e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js client (needs Node.js 20 or newer)
-	@command -v npm >/dev/null || { echo "error: npm was not found; install Node.js 20 or newer" >&2; exit 1; }
+e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js client (needs Node.js 26 or newer)
+	@command -v npm >/dev/null || { echo "error: npm was not found; install Node.js 26 or newer" >&2; exit 1; }
 	@cd clients/node && npm ci --ignore-scripts --no-audit --no-fund && npm run lint && npm run build && npm run build:tests
 	@clients/node/node_modules/.bin/biome lint --error-on-warnings dashboard/anvilmq_dashboard/static/*.js bench/*/*.mjs
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.redis_server
@@ -122,8 +122,8 @@ soak: $(STAMP) ## Check exact delivery and resource use for 20 minutes
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv tools/test-lowest.sh $(JUNIT) $(ARGS)
 
-e2e-go: $(STAMP) ## Build and test the Go example (needs Go 1.26 or newer)
-	@command -v go >/dev/null || { echo "error: go was not found; install Go 1.26 or newer" >&2; exit 1; }
+e2e-go: $(STAMP) ## Build and test the Go example (needs Go 1.27 or newer)
+	@command -v go >/dev/null || { echo "error: go was not found; install Go 1.27 or newer" >&2; exit 1; }
 	@$(BIN)/pytest $(call tests_in,tests/e2e/go) $(JUNIT) $(ARGS)
 
 extras: $(STAMP) ## Install each extra alone with its oldest and newest dependencies, and run its example

@@ -82,6 +82,6 @@ def versions(*names: str) -> str:
 
 def _npm(directory: Path, *arguments: str) -> None:
     if not shutil.which("npm"):
-        sys.exit("error: the comparison needs npm; install Node.js 20 or newer")
+        sys.exit("error: the comparison needs npm; install Node.js 26 or newer")
     command = ["npm", *arguments, "--loglevel=error", "--no-audit", "--no-fund"]
     subprocess.run(command, cwd=directory, stdout=subprocess.DEVNULL, check=True)

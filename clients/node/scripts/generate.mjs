@@ -68,7 +68,7 @@ const [bundle] = buildSync({
   bundle: true,
   minify: true,
   platform: "node",
-  target: "node20",
+  target: "node26",
   write: false,
 }).outputFiles;
 writeFileSync(

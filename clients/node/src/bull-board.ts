@@ -181,6 +181,16 @@ export class AnvilMQAdapter extends BaseAdapter {
     return job ? toBoardJob(this.queue, job) : "not-found";
   }
 
+  async createJobScheduler(
+    id: string,
+    name: string,
+    data: unknown,
+    repeat: board.JobSchedulerRepeatOptions,
+  ): Promise<"created"> {
+    await this.queue.upsertJobScheduler(id, repeat, { name, data }).catch(rethrowWithStatus);
+    return "created";
+  }
+
   async updateJobScheduler(
     name: string,
     repeat: board.JobSchedulerRepeatOptions,

@@ -42,9 +42,10 @@ test("Bull Board lists a failed job, pauses the queue and retries the job", asyn
   });
   const job = await queue.add("mail", { user: 1 }, { attempts: 1 });
   await assert.rejects(job.waitUntilFinished());
-  const { counts, jobs, hasWorkers } = await list("failed");
+  const { counts, jobs } = await list("failed");
+  const { hasWorkers } = await request("GET", "/api/queues/has-workers");
   assert.deepEqual(
-    [counts.failed, hasWorkers, jobs[0].data, jobs[0].failedReason],
+    [counts.failed, hasWorkers[queue.name], jobs[0].data, jobs[0].failedReason],
     [1, true, { user: 1 }, "mailbox full"],
   );
   assert.deepEqual(await request("GET", `${job.id}/logs`), ["sending"]);
@@ -95,6 +96,17 @@ test("Bull Board shows the whole flow of a child", async (t) => {
     [flowRoot.id, flowRoot.state, flowRoot.children[0].name],
     [tree.job.id, "waiting-children", "child"],
   );
+});
+
+test("Bull Board creates a scheduler, and rejects an invalid pattern", async (t) => {
+  const { queue } = setup(t);
+  const { request } = await startBoard(t, queue);
+  const create = (pattern: string) =>
+    request("POST", "job-schedulers", { id: "digest", name: "mail", data: 7, repeat: { pattern } });
+  await assert.rejects(create("never"), /400/);
+  await create("0 0 1 1 *");
+  const { name, pattern, template } = (await queue.getJobScheduler("digest")) ?? {};
+  assert.deepEqual([name, pattern, template?.data], ["mail", "0 0 1 1 *", 7]);
 });
 
 test("Bull Board edits a schedule without changing its job, and runs it", async (t) => {

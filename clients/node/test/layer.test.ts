@@ -186,7 +186,6 @@ test("a lazy proxy works if it binds the methods", async (t) => {
   assert.equal((await lazy.add("job", {})).name, "job");
 });
 
-// BullMQ accepts this form only on Node.js 22 or newer.
 test("a time zone can be an offset of whole hours", async (t) => {
   const queue = newQueue(t);
   await queue.upsertJobScheduler("early", {

@@ -1,7 +1,7 @@
 """The client with the real brokers and the real client of earlier releases."""
 
 from tests.compatibility import released_brokers
-from tests.e2e.node.commands import CLIENT, PROGRAMS, run
+from tests.e2e.node.commands import PROGRAMS, run
 from tests.support import git_history
 
 
@@ -19,7 +19,9 @@ def test_client_refuses_what_a_broker_is_too_old_for(tmp_path_factory):
 def test_client_resumes_calls_that_the_previous_release_suspended(broker_url, tmp_path):
     git_history.extract(git_history.PREVIOUS_RELEASE, tmp_path, "clients/node", "docs", "proto")
     released = tmp_path / "clients/node"
-    (released / "node_modules").symlink_to(CLIENT / "node_modules")
+    run(
+        "npm", "ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund", cwd=released
+    )
     run("npm", "run", "build", cwd=released)
     settings = {"ANVILMQ_URL": broker_url, "RELEASED_CLIENT": str(released)}
     report = run("node", "--test-reporter=spec", PROGRAMS / "suspended-calls.js", **settings)

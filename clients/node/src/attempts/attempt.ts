@@ -1,4 +1,4 @@
-import { inspect, types } from "node:util";
+import { inspect } from "node:util";
 import { status } from "@grpc/grpc-js";
 import {
   AnvilError,
@@ -411,7 +411,7 @@ function toError(thrown: unknown): Error {
 }
 
 function isError(value: unknown): value is Error {
-  return value instanceof Error || types.isNativeError(value);
+  return value instanceof Error || Error.isError(value);
 }
 
 /**

@@ -50,9 +50,7 @@ const OPTION_NAMES: Record<string, string> = {
   idempotency_key: "idempotencyKey",
   custom_id: "jobId",
 };
-const FIELD_PATTERN = Object.keys(OPTION_NAMES)
-  .join("|")
-  .replace(/[.[\]]/g, "\\$&");
+const FIELD_PATTERN = Object.keys(OPTION_NAMES).map(RegExp.escape).join("|");
 const FIELD_NAMES = new RegExp(`\\b(?:scheduler.spec.|config.)?(${FIELD_PATTERN})(?!\\w)`, "g");
 
 /** The reasons that the broker, gRPC and this client give. A newer broker can add others. */

@@ -32,7 +32,7 @@ export class ChildList {
 
   async read(skip = 0, count = Infinity, omitValues = true): Promise<ChildValue[]> {
     const children: ChildValue[] = [];
-    for (let pageToken = ""; children.length < count; ) {
+    for (let pageToken = ""; children.length < count;) {
       const limit = Math.min(count - children.length, MAX_BATCH_ITEMS);
       const request = { ...this.#request(omitValues), skip, limit, pageToken };
       const page = await this.connection.call("GetChildrenValues", request).catch(ignoreNotFound);

@@ -34,9 +34,10 @@ const list = async (status: string) =>
 
 assert.deepEqual(await request("POST", "/mail", { to: "nobody" }), { id: "mail-nobody" });
 await waitForHistory("mail-nobody failed: invalid address");
-const { counts, jobs, hasWorkers } = await list("failed");
+const { counts, jobs } = await list("failed");
+const { hasWorkers } = await request("GET", "/board/api/queues/has-workers");
 assert.deepEqual(
-  [counts.failed, hasWorkers, jobs[0].data, jobs[0].failedReason, jobs[0].opts.attempts],
+  [counts.failed, hasWorkers.mail, jobs[0].data, jobs[0].failedReason, jobs[0].opts.attempts],
   [1, true, { to: "nobody" }, "invalid address", 3],
 );
 assert.deepEqual(await board("GET", "mail-nobody/logs"), ["running send"]);
