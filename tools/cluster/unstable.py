@@ -42,21 +42,26 @@ exec /usr/bin/setpriv "$@"
 
 def unpack() -> None:
     """Download and unpack the packages, unless that has been done."""
-    if not shutil.which("mmdebstrap"):
-        packages.install_from_debian("mmdebstrap")
     stamp = ROOT / "packages.txt"
     with exclusive(ROOT.with_suffix(".lock"), "the packages of Debian unstable"):
         if stamp.exists() and stamp.read_text() == _PACKAGES:
             return
         progress("Unpacking Docker and Podman from Debian unstable")
         shutil.rmtree(ROOT, ignore_errors=True)
-        # mmdebstrap ignores the host's settings, and a mirror that is a snapshot needs this one.
-        host_settings = run("apt-config", "dump", "Acquire::Check-Valid-Until").splitlines()
-        options = [f"--aptopt={setting}" for setting in host_settings]
-        run("mmdebstrap", "--variant=extract", *options, f"--include={_PACKAGES}", "sid", ROOT)
+        extract(_PACKAGES, ROOT)
         for name, content in _FILES.items():
             (ROOT / name).write_text(content)
         stamp.write_text(_PACKAGES)
+
+
+def extract(include: str, root: Path, *flags: str) -> None:
+    """Extract these comma-separated packages and their dependencies into a directory."""
+    if not shutil.which("mmdebstrap"):
+        packages.install_from_debian("mmdebstrap")
+    # mmdebstrap ignores the host's settings, and a mirror that is a snapshot needs this one.
+    host_settings = run("apt-config", "dump", "Acquire::Check-Valid-Until").splitlines()
+    options = [f"--aptopt={setting}" for setting in host_settings]
+    run("mmdebstrap", "--variant=extract", *options, *flags, f"--include={include}", "sid", root)
 
 
 def command(*arguments: str | Path, shared: Path, user_id: int = 0) -> list[str | Path]:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support import debian
 from tests.support.broker_process import BrokerProcess
-from tools.cluster import offline, packages, settings
+from tools.cluster import settings, unstable
 
 pytestmark = pytest.mark.timeout(1_800)
 
@@ -37,23 +37,14 @@ asyncio.run(main())
 
 @pytest.fixture
 def arm_python(tmp_path):
-    """Install the project for Debian's arm64 Python, and return a script that runs that
-    interpreter.
-    """
+    """Install the project for Debian unstable's arm64 Python, and return a script that runs it."""
     root, environment = tmp_path / "root", tmp_path / "venv"
     debian.unpack("qemu-user-static", tmp_path / "qemu")
-    packages.install_from_debian("mmdebstrap")
-    contents = (
-        "--architectures=arm64",
-        "--include=base-files,python3.13,libstdc++6",
-        "--skip=check/qemu",
-    )
-    subprocess.run(
-        ["mmdebstrap", "--variant=extract", *contents, offline.DEBIAN_RELEASE, root], check=True
-    )
+    flags = ("--architectures=arm64", "--skip=check/qemu")
+    unstable.extract("base-files,python3.14,libstdc++6", root, *flags)
 
-    target = ("--python-version=3.13", "--python-platform=aarch64-manylinux_2_34")
-    site_packages = environment / "lib/python3.13/site-packages"
+    target = ("--python-version=3.14", "--python-platform=aarch64-manylinux_2_34")
+    site_packages = environment / "lib/python3.14/site-packages"
     uv = Path(sys.executable).with_name("uv")
     install = (
         uv,
@@ -72,7 +63,7 @@ def arm_python(tmp_path):
     python.parent.mkdir()
     # With QEMU's default processor, the broker takes many minutes to start.
     qemu = f"{tmp_path}/qemu/usr/bin/qemu-aarch64-static -cpu cortex-a72 -L {root}"
-    python.write_text(f'#!/bin/sh\nexec {qemu} -0 "$0" {root}/usr/bin/python3.13 "$@"\n')
+    python.write_text(f'#!/bin/sh\nexec {qemu} -0 "$0" {root}/usr/bin/python3.14 "$@"\n')
     python.chmod(0o755)
     return python
 
