@@ -13,9 +13,9 @@ from tests.e2e.node.projects import copy_packages
 TIMEOUT = 600
 NEST = {
     10: ("@nestjs/bullmq@10.2.3", "@nestjs/common@10", "@nestjs/core@10"),
-    11: ("@nestjs/bullmq@11.0.4", "@nestjs/common@11", "@nestjs/core@11"),
+    11: ("@nestjs/bullmq@11.0.5", "@nestjs/common@11", "@nestjs/core@11"),
 }
-_NEST_TOOLS = ("reflect-metadata@0.2", "rxjs@7", "typescript@5", "@types/node@20")
+_NEST_TOOLS = ("reflect-metadata@0.2", "rxjs@7", "typescript@5", "@types/node@26")
 _NPM_SETTINGS = {
     "npm_config_audit": "false",
     "npm_config_fund": "false",

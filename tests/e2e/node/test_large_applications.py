@@ -1,7 +1,6 @@
 """Applications that take long to install or build. `make thorough PART=node` runs these tests."""
 
 import json
-import os
 import subprocess
 import urllib.request
 
@@ -14,7 +13,6 @@ from tests.e2e.node.commands import CLIENT, environment, run
 from tests.e2e.node.projects import install
 from tests.support import postgres
 from tests.support.broker_process import free_ports
-from tools.cluster import packages, settings
 
 pytestmark = [pytest.mark.timeout(2 * applications.TIMEOUT), pytest.mark.thorough]
 
@@ -88,12 +86,9 @@ def test_recipe_switches_a_project(tmp_path, broker_url, manager, layout):
     )
 
 
-def test_medusa_runs_without_edits(tmp_path, broker_url, redis_port, monkeypatch):
-    node = settings.CACHE / "node-22"
-    packages.install_from_conda(node, "nodejs=22")
-    monkeypatch.setenv("PATH", str(node / "bin"), prepend=os.pathsep)
+def test_medusa_runs_without_edits(tmp_path, broker_url, redis_port):
     modules = (
-        f"@medusajs/{name}@2.23.1"
+        f"@medusajs/{name}@2.25.11"
         for name in ("framework", "link-modules", "event-bus-redis", "workflow-engine-redis")
     )
     # This is the version that Medusa requires, so the project has a single copy, as a Medusa
@@ -121,7 +116,7 @@ def test_medusa_runs_without_edits(tmp_path, broker_url, redis_port, monkeypatch
 
 
 def test_vitest_starts_a_temporary_broker(tmp_path):
-    project = install(tmp_path, "vitest@3", "vite@6", locked=False)
+    project = install(tmp_path, "vitest@5", "vite@8", locked=False)
     (project / "double.spec.mjs").write_text(VITEST_SUITE)
     with snippets.Shell(project, {"NO_COLOR": "1"}, applications.TIMEOUT) as shell:
         for block in snippets.read(
