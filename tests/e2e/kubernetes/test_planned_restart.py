@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.e2e.kubernetes import pools
+from tests.e2e.kubernetes import nodejs, pools
 from tests.e2e.kubernetes.resources import BROKER, POD
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support import long_jobs
@@ -33,7 +33,7 @@ external route.
 DOCKERFILE = f"""\
 ARG BASE
 FROM ${{BASE}}
-COPY node /usr/local/bin/node
+COPY node /usr
 COPY client /client
 COPY app /app
 ENV PYTHONPATH=/app CLIENT_DIRECTORY=/client JOURNAL_URL={JOURNAL_URL}
@@ -56,7 +56,7 @@ def build_image(engine, context):
     """
     shutil.copytree(PACKAGES, context / "app")
     shutil.copytree(long_jobs.DIRECTORY, context / "app", dirs_exist_ok=True)
-    shutil.copy(shutil.which("node"), context / "node")
+    nodejs.copy(context / "node")
     shutil.copytree(CLIENT / "dist", context / "client/dist")
     listed = subprocess.check_output(
         ["npm", "ls", "--omit=dev", "--all", "--parseable"], cwd=CLIENT, text=True

@@ -2,14 +2,13 @@
 
 import base64
 import json
-import shutil
 import subprocess
 import tarfile
 
 import pytest
 import yaml
 
-from tests.e2e.kubernetes import plugin, pools, resources
+from tests.e2e.kubernetes import nodejs, plugin, pools, resources
 from tests.e2e.kubernetes.resources import BINDING, BROKER
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples, images, settings
@@ -89,9 +88,9 @@ def pack_programs(directory):
         f"--outfile={sources / 'producer.js'}",
     ]
     subprocess.run(bundle, input=PRODUCER, text=True, check=True)
+    nodejs.copy(sources)
     path = directory / "programs.tar"
     with tarfile.open(path, "w", dereference=True) as archive:
-        archive.add(shutil.which("node"), "node")
         for entry in (*sources.iterdir(), *PACKAGES.iterdir()):
             # These programs do not use Django, which is most of the packages' size.
             if not entry.name.startswith("django"):
@@ -170,7 +169,8 @@ def test_binding_has_a_tls_address(namespace):
 
 def test_node_producer_gets_a_result_from_a_python_pool(namespace):
     namespace.apply(pool("greetings", app="handlers:app"))
-    log = run_producer(namespace, "node", "/programs/node", "/programs/producer.js")
+    node = ("env", "LD_LIBRARY_PATH=/programs/lib", "/programs/bin/node")
+    log = run_producer(namespace, "node", *node, "/programs/producer.js")
     assert log == "Hello, Node.js!"
 
 
