@@ -279,7 +279,7 @@ nodes:
 
 docker:
   tests: The image and local runs on your Docker engine, or on Debian 13's
-  needs: [Docker or root on Debian]
+  needs: [Docker or root on Debian, micromamba]
   run:
     # A private engine has no route to PyPI, which the arm64 test needs, or to crates.io, which libSQL needs.
     - >-
