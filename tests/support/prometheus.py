@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Sequence
@@ -65,10 +66,13 @@ def serve(
                 f"http://{address}/api/v1/query?query={urllib.parse.quote(expression)}"
             ) as response:
                 return json.load(response)["data"]["result"]
-        except OSError as error:
-            # While the server is starting, it refuses connections or responds with 503.
-            if getattr(error, "code", 503) != 503:
+        # While the server is starting, it responds with 503 or refuses connections.
+        except urllib.error.HTTPError as error:
+            if error.code != 503:
                 raise
+            error.close()
+            return []
+        except OSError:
             return []
 
     with subprocess.Popen(

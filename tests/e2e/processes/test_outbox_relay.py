@@ -1,7 +1,8 @@
 """`anvilmq outbox relay` runs without a worker."""
 
 import contextlib
-import urllib.request
+
+import httpx
 
 from anvilmq import Anvil
 from tests.e2e.docs.snippets import Command, Shell, Snippet
@@ -29,11 +30,8 @@ def test_relay_adds_jobs_and_serves_metrics_without_any_handler(tmp_path):
     (port,) = free_ports(1)
 
     def get(path):
-        with (
-            contextlib.suppress(OSError),
-            urllib.request.urlopen(f"http://127.0.0.1:{port}{path}") as response,
-        ):
-            return response.read().decode()
+        with contextlib.suppress(httpx.HTTPError):
+            return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=60).raise_for_status().text
         return ""
 
     with (

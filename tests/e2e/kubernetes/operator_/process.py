@@ -4,10 +4,11 @@ import base64
 import json
 import subprocess
 import sys
-import urllib.request
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
+
+import httpx
 
 from anvilmq_operator.controllers.context import RESYNC
 from tests.e2e.kubernetes.resources import BROKER, POD
@@ -138,17 +139,15 @@ class OperatorProcess:
         return [line for line in lines if '"code": 403' in line or "orbidden" in line]
 
     def _get(self, path: str) -> str:
-        with urllib.request.urlopen(
-            f"http://127.0.0.1:{self._http_port}{path}", timeout=30
-        ) as response:
-            return str(response.read().decode())
+        url = f"http://127.0.0.1:{self._http_port}{path}"
+        return httpx.get(url, timeout=30, trust_env=False).raise_for_status().text
 
     def _is_ready(self) -> bool:
         assert self._process is not None
         assert self._process.poll() is None, f"the operator exited:\n{self.log.read_text()[-4000:]}"
         try:
             self._get("/readyz")
-        except OSError:
+        except httpx.HTTPError:
             return False
         return True
 
