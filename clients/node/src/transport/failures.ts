@@ -15,7 +15,8 @@ const EXPIRY_REMEDY =
  * different code.
  */
 const LOST_CONNECTION = /^(Bandwidth exhausted|Received RST_STREAM|Call cancelled)/;
-const RESET_BY_PROXY = /^Received RST_STREAM with code 2\b/;
+/** A reset that arrives during a write is reported as a failure of that write. */
+const RESET_BY_PROXY = /^(Received RST_STREAM with code 2\b|Write error: .*NGHTTP2_INTERNAL_ERROR)/;
 const TOO_LARGE_FOR_PROXY = /^Received HTTP status code 413/;
 const NO_ROUTE_IN_PROXY = /^Received HTTP status code 404/;
 
