@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.thorough, pytest.mark.timeout(900)]
 RUNS = int(os.environ.get("ANVILMQ_TEST_EXITS", 8))
 """The runs of each program. A hang needs a race, which only some runs lose."""
 SETUP = """
-import asyncio, faulthandler, os, sys, threading
+import asyncio, atexit, faulthandler, os, sys, threading
 
 # This handler runs last, so the limit covers only the interpreter's finalization.
 atexit.register(faulthandler.dump_traceback_later, 20, exit=True)
