@@ -66,8 +66,8 @@ def serve(
                 f"http://{address}/api/v1/query?query={urllib.parse.quote(expression)}"
             ) as response:
                 return json.load(response)["data"]["result"]
-        # While the server is starting, it responds with 503 or refuses connections.
         except urllib.error.HTTPError as error:
+            # While the server is starting, it responds with 503 or refuses connections.
             if error.code != 503:
                 raise
             error.close()

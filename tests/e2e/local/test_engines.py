@@ -26,7 +26,7 @@ async def test_successful_run_prints_no_traceback_on_macos(tmp_path):
     environment = os.environ | {
         "PYTHONPATH": str(ROOT / "tests/support/other_platform"),
         "SIMULATED_PLATFORM": "darwin",
-        # This reports errors in finalizers, as Python 3.13 and newer always do.
+        # This also reports resources that were not closed.
         "PYTHONDEVMODE": "1",
     }
     write(tmp_path, template(step("greet", "echo hello", forEach=[1, 2, 3])))
