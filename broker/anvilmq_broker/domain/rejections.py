@@ -71,7 +71,9 @@ def children_pending(job: Job) -> Rejection:
     return _wrong_state("CHILDREN_PENDING", job, problem, "outcome")
 
 
-def retry_needs_force(job: Job, cause: str, problem: str, remedy: str = "use --force") -> Rejection:
+def retry_needs_force(
+    job: Job, cause: str, problem: str, remedy: str = "use --force, or the option `force` in an SDK"
+) -> Rejection:
     """Reject a retry that may repeat work or give a wrong result, until the user confirms it."""
     rejection = _wrong_state("JOB_STATE", job, f"{problem}; to retry it anyway, {remedy}")
     return replace(rejection, metadata={**rejection.metadata, "needs_force": cause})

@@ -32,7 +32,7 @@ _PHRASES: Final = {
     r"\(with `flow retry`, use --from \S+\)": "with “Retry from here”",
     r"`anvilmq job retry STEP_ID --restart`": "“Restart” on its page",
     r"`anvilmq job cancel --force`": "“Force cancel”",
-    r"anyway, use --force": "anyway, reload its own page and click “Retry”",
+    r"anyway, use --force, or the option `force` in an SDK": "anyway, reload its own page and click “Retry”",
     r"`anvilmq job retry ID --restart`": "“Restart”",
     r"anyway, name it by its ID": "anyway, retry it from its own page",
     r"--from-start would start a new run": _FROM_START,
