@@ -76,6 +76,12 @@ def test_both_sides_give_the_same_outcome(comparison_broker_url, redis_port, pac
     assert " fail 0" in output
 
 
+def test_thrown_values_have_the_same_outcome_as_in_bullmq_6(comparison_broker_url, redis_port):
+    command = ("node", "--test-reporter=spec", "build/differential/failures.test.js")
+    output = run(*command, ANVILMQ_URL=comparison_broker_url, REDIS_PORT=str(redis_port))
+    assert " fail 0" in output
+
+
 @pytest.mark.thorough
 @pytest.mark.timeout(LONG_TIMEOUT + 20)
 def test_getters_transfer_data_in_proportion_to_their_results(tmp_path):

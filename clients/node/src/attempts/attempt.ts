@@ -37,6 +37,8 @@ export interface Holder {
   readonly maxStarts: number | undefined;
   readonly strict?: boolean;
   maxResultBytes(): number;
+  /** Returns the error that stands for a value that a processor threw. */
+  toError(thrown: unknown): Error;
   report: StreamedReports["send"];
   /** Stops renewing the attempt's lease. */
   forget(attempt: Attempt): void;
@@ -271,7 +273,7 @@ export class Attempt implements Sized {
       return false;
     }
     // The name is not enough, because API clients have errors of the same name.
-    if (thrown instanceof RateLimitError) this.postpone(0);
+    if (this.holder.toError(thrown) instanceof RateLimitError) this.postpone(0);
     else this.fail(thrown, await this.planRetry(thrown, this.job));
     return true;
   }
@@ -300,7 +302,7 @@ export class Attempt implements Sized {
     }: { attempt: number; maxAttempts: number; strategy: string | undefined },
   ): Promise<Retry> {
     const { backoffStrategy } = this.holder;
-    const error = toError(thrown);
+    const error = this.holder.toError(thrown);
     // Checking the name also recognizes the class from BullMQ or from another copy of this package.
     if (error instanceof UnrecoverableError || error.name === "UnrecoverableError") return NO_RETRY;
     if (!type || attempt >= maxAttempts) return {};
@@ -319,7 +321,7 @@ export class Attempt implements Sized {
   }
 
   fail(thrown: unknown, retry: Retry): void {
-    this.error = toError(thrown);
+    this.error = this.holder.toError(thrown);
     const error = describeError(this.error);
     this.size = OVERHEAD_BYTES + Buffer.byteLength(error.type + error.message + error.stack);
     const amended = this.durable?.amendFailure(thrown, retry.nonRetryable ?? false);
@@ -406,7 +408,7 @@ export function describeError(thrown: unknown): { type: string; message: string;
   };
 }
 
-function toError(thrown: unknown): Error {
+export function toError(thrown: unknown): Error {
   return isError(thrown) ? thrown : new Error(toText(thrown));
 }
 

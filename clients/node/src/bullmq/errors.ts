@@ -1,4 +1,5 @@
 // These are the client's errors with BullMQ's default messages, which some applications compare.
+import { inspect } from "node:util";
 import * as client from "../common/errors";
 import { FinishReason } from "../generated/api";
 
@@ -7,6 +8,8 @@ export const RATE_LIMIT_ERROR = "bullmq:rateLimitExceeded";
 export const UNRECOVERABLE_ERROR = "bullmq:unrecoverable";
 export const WAITING_CHILDREN_ERROR = "bullmq:movedToWaitingChildren";
 export const WAITING_ERROR = "bullmq:movedToWait";
+/** The text of an object that does not define `toString`. */
+export const OBJECT_PLACEHOLDER = "[object Object]";
 
 /** Returns BullMQ's wording for the failures that the broker decides. */
 export function toFailedReason(reason: FinishReason | undefined, message: string): string {
@@ -14,6 +17,30 @@ export function toFailedReason(reason: FinishReason | undefined, message: string
   return reason === FinishReason.CHILD_FAILED
     ? message.replace(/^child '(.*?)' \(.*/s, "child $1 failed")
     : message;
+}
+
+/**
+ * Returns a thrown value as an error. As in BullMQ, an object keeps its message, name and stack,
+ * and the value itself becomes the cause.
+ *
+ * @param describe Returns the message for a value that has no text of its own.
+ */
+export function wrapThrown(thrown: unknown, describe: (value: unknown) => string = inspect): Error {
+  if (thrown instanceof Error || Error.isError(thrown)) return thrown;
+  try {
+    const fields: Record<string, unknown> = Object(thrown);
+    const text = String(fields.message ?? thrown);
+    const isPlaceholder = typeof thrown === "object" && text === OBJECT_PLACEHOLDER;
+    const error = new Error(isPlaceholder ? describe(thrown) : text, { cause: thrown });
+    for (const property of ["name", "stack"] as const) {
+      const value = fields[property];
+      if (typeof value === "string") error[property] = value;
+    }
+    return error;
+  } catch {
+    // A getter has thrown, or the object cannot be converted to a string.
+    return new Error(describe(thrown));
+  }
 }
 
 export class DelayedError extends client.DelayedError {

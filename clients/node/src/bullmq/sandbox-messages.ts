@@ -7,6 +7,7 @@ import {
   WaitingError,
 } from "../common/errors";
 import type { Untyped } from "../common/payloads";
+import { OBJECT_PLACEHOLDER, wrapThrown } from "./errors";
 
 export const REMOTE_METHODS = [
   "getChildrenValues",
@@ -70,20 +71,20 @@ export interface FromChild {
  * that.
  */
 export function toPlainError(thrown: unknown): PlainError {
-  const error = thrown instanceof Error ? thrown : new Error(String(thrown));
-  const fields: Record<string, unknown> = {
-    name: error.name,
-    message: error.message,
-    stack: error.stack,
-  };
-  for (const [name, value] of Object.entries(error)) {
+  // An object without a message is not described, because it can hold credentials.
+  const error = wrapThrown(thrown, () => OBJECT_PLACEHOLDER);
+  const fields: Record<string, unknown> = {};
+  const source = typeof thrown === "object" && thrown !== null ? thrown : error;
+  for (const name of Object.keys(source)) {
     try {
-      fields[name] = JSON.parse(JSON.stringify(value));
+      fields[name] = JSON.parse(JSON.stringify(Reflect.get(source, name)));
     } catch {
       // A circular property, such as an HTTP request, is left out.
     }
   }
-  return { kind: KINDS.findIndex((kind) => error instanceof kind), fields };
+  const { name, message, stack } = error;
+  const kind = KINDS.findIndex((errorClass) => error instanceof errorClass);
+  return { kind, fields: { ...fields, name, message, stack } };
 }
 
 export function fromPlainError({ kind, fields }: PlainError): Error {

@@ -16,7 +16,7 @@ import {
   QueueName,
   toConnection,
 } from "./client";
-import { RateLimitError, UnrecoverableError } from "./errors";
+import { RATE_LIMIT_ERROR, RateLimitError, UnrecoverableError, wrapThrown } from "./errors";
 import { openShape, toCount, toNumber } from "./input";
 import { Job, WORKER_NAME_SEPARATOR } from "./job";
 import { type KeepJobs, toRetention } from "./job-options";
@@ -312,6 +312,12 @@ export class Worker<
 
   protected override get [internal.readsSchedulers](): boolean {
     return true;
+  }
+
+  protected override [internal.toError](thrown: unknown): Error {
+    const error = wrapThrown(thrown);
+    // BullMQ recognizes a rate limit by this message alone, so programs also throw it without the class.
+    return error.message === RATE_LIMIT_ERROR ? new RateLimitError() : error;
   }
 
   protected override [internal.onInterrupted](

@@ -35,6 +35,7 @@ export const detailsOf = Symbol("detailsOf");
 export const retriesUnserializable = Symbol("retriesUnserializable");
 export const abandonsJobs = Symbol("abandonsJobs");
 export const readsSchedulers = Symbol("readsSchedulers");
+export const toError = Symbol("toError");
 export const onInterrupted = Symbol("onInterrupted");
 export const connect = Symbol("connect");
 export const start = Symbol("start");

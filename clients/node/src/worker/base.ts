@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
 import { status } from "@grpc/grpc-js";
-import type { Attempt, Holder } from "../attempts/attempt";
+import { type Attempt, type Holder, toError } from "../attempts/attempt";
 import { AsyncContext, Deferred, type Emitter, notify, notifyDisconnected } from "../common/async";
 import { AnvilError, closedError, describeFailure } from "../common/errors";
 import * as internal from "../common/internal";
@@ -97,6 +97,7 @@ export abstract class WorkerBase<
       ...toHolderSettings(options),
       connection: this[internal.connection],
       maxResultBytes: () => this.#session.maxFrameBytes,
+      toError: (thrown) => this[internal.toError](thrown),
       report: (report) => this.#session.reports.send(report),
       forget: (attempt) => {
         this.#session.held.delete(attempt.leaseToken);
@@ -248,6 +249,10 @@ export abstract class WorkerBase<
 
   protected get [internal.readsSchedulers](): boolean {
     return false;
+  }
+
+  protected [internal.toError](thrown: unknown): Error {
+    return toError(thrown);
   }
 
   protected [internal.onInterrupted](job: J, error: AnvilError): void {
