@@ -190,11 +190,10 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     checkNode(flow, path);
     text(flow.queueName, `${path}.queueName`);
     const queue = new QueueName(flow.queueName, flow.prefix || this.opts.prefix);
-    const options = shared.propagate({
-      ...shared.queuesOptions?.[flow.queueName]?.defaultJobOptions,
-      ...flow.opts,
-      parent,
-    });
+    // BullMQ ignores a default ID, which would make all of a queue's jobs duplicates of the first.
+    const { jobId: _jobId, ...defaults } =
+      shared.queuesOptions?.[flow.queueName]?.defaultJobOptions ?? {};
+    const options = shared.propagate({ ...defaults, ...flow.opts, parent });
     const job = toSpec(queue, flow.name, flow.data, options, undefined, `${path}.opts`);
     job.customId ??= randomUUID();
     const self = { id: job.customId, queue: queue.qualifiedName };

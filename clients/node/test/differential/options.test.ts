@@ -201,3 +201,17 @@ test("the layer rejects only the deduplication settings that the guide lists", a
     );
   }
 });
+
+for (const defaultJobOptions of [{ deduplication: { id: "report" } }, { jobId: "report" }]) {
+  test(`a flow of one job with the default options ${JSON.stringify(defaultJobOptions)}`, async (t) => {
+    await compare(sides(t), async (side, queueName) => {
+      const options = { queuesOptions: { [queueName]: { defaultJobOptions } } } as Bull.FlowOpts;
+      const first = await side.flows.add({ name: "job", queueName }, options);
+      const second = await side.flows.add({ name: "job", queueName }, options);
+      return {
+        isSameJob: first.job.id === second.job.id,
+        count: await side.queue(queueName).count(),
+      };
+    });
+  });
+}
