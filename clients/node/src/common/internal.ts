@@ -55,7 +55,6 @@ export const reporter = Symbol("reporter");
 export const read = Symbol("read");
 export const children = Symbol("children");
 export const childKey = Symbol("childKey");
-export const describeChildFailures = Symbol("describeChildFailures");
 export const checkChildren = Symbol("checkChildren");
 export const requeue = Symbol("requeue");
 export const lock = Symbol("lock");

@@ -208,9 +208,8 @@ export class Queue<T = Untyped> {
     const connection = this.#client[internal.connection];
     const queue = this.#client.brokerName;
     const request = { queue, pageSize: 1000, countOnly: true };
-    const count = (page: api.ListGroupsResponse) =>
-      page.pendingCount + page.groups.filter(({ pending }) => pending).length;
-    return (await connection.sum("ListGroups", request, count).catch(ignoreNotFound)) ?? 0;
+    const count = connection.sum("ListGroups", request, (page) => page.pendingCount);
+    return (await count.catch(ignoreNotFound)) ?? 0;
   }
 
   /** Returns the number of a group's waiting and delayed jobs. */

@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { type Attempt, claimedAttempts } from "../attempts/attempt";
 import { type Emitter, notify } from "../common/async";
-import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../common/errors";
+import { AnvilError, describeFailure, ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
 import {
@@ -206,9 +206,7 @@ export abstract class JobBase<
 
   /** Returns the results of the completed children, indexed by each child's key. */
   async getChildrenValues<Value = Untyped>(): Promise<Record<string, Value>> {
-    const children = (await this[internal.children](false, [api.JobState.COMPLETED])).filter(
-      ({ state }) => state === api.JobState.COMPLETED,
-    );
+    const children = await this[internal.children](false, [api.JobState.COMPLETED]);
     return Object.fromEntries(
       children.map((child) => [
         this[internal.childKey](child),
@@ -610,15 +608,6 @@ export abstract class JobBase<
 
   protected [internal.childKey](child: api.ChildValue): string {
     return child.key;
-  }
-
-  protected [internal.describeChildFailures](children: api.ChildValue[]): Record<string, string> {
-    return Object.fromEntries(
-      children.map((child) => [
-        this[internal.childKey](child),
-        child.error?.message ?? describeReason(child.finishReason),
-      ]),
-    );
   }
 
   /** Runs a finished job again. The request is not resent, because that could run the job twice. */

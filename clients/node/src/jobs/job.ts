@@ -1,12 +1,12 @@
 import { status } from "@grpc/grpc-js";
 import type { Attempt } from "../attempts/attempt";
-import { AnvilError } from "../common/errors";
+import { AnvilError, describeReason } from "../common/errors";
 import * as internal from "../common/internal";
 import { decodePayload, encodeWithoutLosses, type Untyped } from "../common/payloads";
 import { boolean, shape } from "../common/validation";
 import * as api from "../generated/api";
 import type { JobsOptions } from "../producer/job-options";
-import { isFinished } from "../queries/lookup";
+import { FAILED } from "../queries/children";
 import { type WaitOptions, waitForJob } from "../queries/wait";
 import {
   checkFinishedState,
@@ -125,9 +125,12 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
    * Returns the error messages of the failed and cancelled children, indexed by each child's `key`.
    */
   async getIgnoredChildrenFailures(): Promise<Record<string, string>> {
-    const children = await this[internal.children](true);
-    return this[internal.describeChildFailures](
-      children.filter((child) => isFinished(child) && child.state !== STATES.completed),
+    const children = await this[internal.children](true, FAILED);
+    return Object.fromEntries(
+      children.map(({ key, error, finishReason }) => [
+        key,
+        error?.message ?? describeReason(finishReason),
+      ]),
     );
   }
 

@@ -13,13 +13,12 @@ export async function listJobs(
 ): Promise<api.Job[]> {
   integer(0)(start, "start");
   integer(-1, Number.MAX_SAFE_INTEGER)(end, "end");
-  const stop = end === -1 ? Infinity : end + 1;
+  const count = end === -1 ? Infinity : end + 1 - start;
   const jobs: api.Job[] = [];
-  let position = 0;
+  let skip = start;
   let pageToken = "";
-  while (Math.max(start, position) < stop) {
-    const skip = Math.max(0, start - position);
-    const pageSize = Math.min(stop - position - skip, MAX_BATCH_ITEMS);
+  while (jobs.length < count) {
+    const pageSize = Math.min(count - jobs.length, MAX_BATCH_ITEMS);
     const request = {
       view: api.JobView.FULL,
       skipTotal: true,
@@ -29,9 +28,8 @@ export async function listJobs(
       skip: skip || undefined,
     };
     const page = await connection.call("ListJobs", request);
-    position += page.skipped;
-    jobs.push(...page.jobs.slice(Math.max(0, start - position)));
-    position += page.jobs.length;
+    skip -= page.skipped;
+    jobs.push(...page.jobs);
     pageToken = page.nextPageToken;
     if (!pageToken) break;
   }

@@ -209,11 +209,7 @@ export abstract class QueueGetters<
 
   async getWorkersCount(): Promise<number> {
     const request = { queue: this.brokerName, countOnly: true, pageSize: 1000 };
-    return this[internal.connection].sum(
-      "ListWorkers",
-      request,
-      (page) => page.count + page.workers.length,
-    );
+    return this[internal.connection].sum("ListWorkers", request, (page) => page.count);
   }
 
   /**
