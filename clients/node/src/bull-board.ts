@@ -3,13 +3,13 @@ import "./bull-board-version";
 import { BaseAdapter } from "@bull-board/api/dist/queueAdapters/base.js";
 import type * as board from "@bull-board/api/typings/app";
 import { status } from "@grpc/grpc-js";
-import { AnvilError, ignoreNotFound } from "./common/errors";
+import { AnvilError } from "./common/errors";
 import type { FlowTree } from "./generated/api";
 import { Job, type JobState } from "./jobs/job";
 import { retryDespiteDuplicate } from "./jobs/retries";
-import { toSchedule } from "./producer/schedulers";
+import { storeScheduler, toSchedule } from "./producer/schedulers";
 import type { FlowQuery } from "./queries/flows";
-import { findJob } from "./queries/lookup";
+import { findJob, findScheduler } from "./queries/lookup";
 import type { Queue } from "./queue";
 
 const STATUSES = [
@@ -196,8 +196,7 @@ export class AnvilMQAdapter extends BaseAdapter {
     repeat: board.JobSchedulerRepeatOptions,
   ): Promise<board.JobSchedulerUpdateResult> {
     const connection = this.queue[internal.connection];
-    const spec = (await connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler
-      ?.spec;
+    const spec = (await findScheduler(connection, name))?.spec;
     if (spec?.job?.queue !== this.queue.brokerName) return "not-found";
     try {
       // Keep the settings that Bull Board's form does not show.
@@ -212,10 +211,7 @@ export class AnvilMQAdapter extends BaseAdapter {
         jitterMs,
         offsetMs: offsetMs % (repeat.every ?? 1),
       };
-      const { warnings } = await connection.call("UpsertScheduler", {
-        scheduler: { name, spec: { ...spec, schedule } },
-      });
-      for (const warning of warnings) process.emitWarning(warning);
+      await storeScheduler(connection, { scheduler: { name, spec: { ...spec, schedule } } });
       return "updated";
     } catch (error) {
       if (error instanceof AnvilError && error.code !== status.INVALID_ARGUMENT) throw error;

@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { status } from "@grpc/grpc-js";
-import { AnvilError, ignoreNotFound } from "./common/errors";
+import { AnvilError } from "./common/errors";
 import * as internal from "./common/internal";
 import { toBrokerName } from "./common/names";
 import { rejectLosses, toJson, type Untyped } from "./common/payloads";
@@ -39,9 +39,11 @@ import {
   type JobScheduler,
   POLICIES,
   type RepeatOptions,
+  storeScheduler,
   toSchedule,
 } from "./producer/schedulers";
 import { type FlowQuery, readFlow } from "./queries/flows";
+import { findScheduler } from "./queries/lookup";
 import { Connection } from "./transport/connection";
 import { type BaseOptions, readSettings } from "./transport/settings";
 
@@ -208,16 +210,12 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
       flow,
       concurrencyPolicy: repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy],
     };
-    if ((await this.#findScheduler(id))?.spec?.job) {
+    if ((await findScheduler(this[internal.connection], id))?.spec?.job) {
       const message = `scheduler '${id}' belongs to a queue. Use an ID that is unique across queues and flows`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
-    const { scheduler, warnings } = await this[internal.connection].call("UpsertScheduler", {
-      scheduler: { name: id, spec },
-      rejectMistakes: true,
-    });
-    for (const warning of warnings) process.emitWarning(warning);
-    return fromScheduler(scheduler as api.Scheduler);
+    const request = { scheduler: { name: id, spec }, rejectMistakes: true };
+    return fromScheduler(await storeScheduler(this[internal.connection], request));
   }
 
   /**
@@ -225,7 +223,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
    * existed.
    */
   async removeTemplateScheduler(id: string): Promise<boolean> {
-    if (!(await this.#findScheduler(id))?.spec?.flow) return false;
+    if (!(await findScheduler(this[internal.connection], id))?.spec?.flow) return false;
     await this[internal.connection].call("DeleteScheduler", { name: id, allowMissing: true });
     return true;
   }
@@ -265,12 +263,6 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   async close(): Promise<void> {
     await this.#writer.close();
     this[internal.connection].close();
-  }
-
-  async #findScheduler(name: string): Promise<api.Scheduler | null | undefined> {
-    text(name, "id");
-    return (await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound))
-      ?.scheduler;
   }
 
   #toRoot(flow: FlowJob, path: string): FlowNode {

@@ -21,9 +21,11 @@ import {
   type JobTemplate,
   POLICIES,
   type RepeatOptions,
+  storeScheduler,
   toSchedule,
 } from "./producer/schedulers";
 import { listJobs } from "./queries/listing";
+import { findScheduler } from "./queries/lookup";
 import { QueueBase, type RetryJobsOptions } from "./queues/base";
 import type { BaseOptions } from "./transport/settings";
 
@@ -323,26 +325,23 @@ export class Queue<
     const job = this.#toRequest(template.name ?? id, template.data, template.opts);
     if ("job" in job)
       throw new TypeError("template.opts.parent: a scheduled job cannot have a parent");
-    const existing = await this[internal.findScheduler](id);
+    const existing = await findScheduler(this[internal.connection], id);
     if (existing && existing.spec?.job?.queue !== this.brokerName) {
       const message = `scheduler '${id}' belongs to another queue or flow. Use an ID that is unique across queues`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
     const concurrencyPolicy = repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy];
-    const { scheduler } = await this[internal.storeScheduler](
-      id,
-      {
-        schedule,
-        job: rejectMistakes ? { ...job, data: withoutReferences(job.data) } : job,
-        concurrencyPolicy,
-      },
-      { rejectMistakes },
-    );
-    return fromScheduler(scheduler as api.Scheduler);
+    const spec = {
+      schedule,
+      job: rejectMistakes ? { ...job, data: withoutReferences(job.data) } : job,
+      concurrencyPolicy,
+    };
+    const request = { scheduler: { name: id, spec }, rejectMistakes };
+    return fromScheduler(await storeScheduler(this[internal.connection], request));
   }
 
   async getJobScheduler(id: string): Promise<JobScheduler<Data> | undefined> {
-    const scheduler = await this[internal.findScheduler](id);
+    const scheduler = await findScheduler(this[internal.connection], id);
     return scheduler?.spec?.job?.queue === this.brokerName ? fromScheduler(scheduler) : undefined;
   }
 
@@ -356,7 +355,7 @@ export class Queue<
    * scheduler.
    */
   async triggerJobScheduler(id: string): Promise<Job<Data, Result, Name> | undefined> {
-    const spec = (await this[internal.findScheduler](id))?.spec?.job;
+    const spec = (await findScheduler(this[internal.connection], id))?.spec?.job;
     if (spec?.queue !== this.brokerName) return undefined;
     const { jobId, warnings } = await this[internal.connection].call("TriggerScheduler", {
       name: id,

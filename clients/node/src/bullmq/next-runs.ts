@@ -5,7 +5,7 @@ import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import * as api from "../generated/api";
 import type { Spec } from "../producer/job-options";
-import { readJob } from "../queries/lookup";
+import { findScheduler, readJob } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
 import { Job, type JobQueue, type JobState } from "./job";
 import { readName, readOptions } from "./job-options";
@@ -153,9 +153,7 @@ export class NextRun extends Job<Untyped, Untyped, Untyped> {
   /** Returns the scheduler if this is still its next run. */
   async #reload(): Promise<api.Scheduler | undefined> {
     const { name, nextTickAtMs } = this.#scheduler;
-    const current = (
-      await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound)
-    )?.scheduler;
+    const current = await findScheduler(this[internal.connection], name);
     return nextTickAtMs && current?.nextTickAtMs === nextTickAtMs ? current : undefined;
   }
 

@@ -12,9 +12,10 @@ import { anything, array, boolean, ignored, shape, text } from "../common/valida
 import * as api from "../generated/api";
 import type { JobFields, JobProgress } from "../jobs/base";
 import { STATES } from "../jobs/job";
-import { POLICIES } from "../producer/schedulers";
+import { POLICIES, storeScheduler } from "../producer/schedulers";
 import { ChildList, COMPLETED, FAILED, UNFINISHED } from "../queries/children";
 import { countJobs } from "../queries/listing";
+import { findScheduler } from "../queries/lookup";
 import { QueueBase, type RetryJobsOptions } from "../queues/base";
 import { resolveRange } from "../queues/ranges";
 import type { SchedulerList } from "../queues/schedulers";
@@ -592,27 +593,25 @@ export class Queue<
       repeatJobKey: id,
     });
     const name = schedulers.toSchedulerName(this[internal.queueName], id);
-    const existing = await this[internal.findScheduler](name);
+    const connection = this[internal.connection];
+    const existing = await findScheduler(connection, name);
     const { schedule, runsNow } = schedulers.toUpdatedSchedule(id, repeat, existing);
     const concurrencyPolicy = POLICIES[repeat.concurrencyPolicy ?? "coalesce"];
     // Replicas that start together use the same key, and so add only one run.
     const firstRunKey = runsNow ? `first-after-${existing?.updatedAtMs ?? 0}` : undefined;
     const spec = { schedule, job, concurrencyPolicy };
-    const { scheduler } = await this[internal.storeScheduler](name, spec, { runKey: firstRunKey });
-    const wasRemoved =
-      existing && (await removeOutdatedRun(this[internal.connection], existing, job));
+    const request = { scheduler: { name, spec }, runKey: firstRunKey };
+    const scheduler = await storeScheduler(connection, request);
+    const wasRemoved = existing && (await removeOutdatedRun(connection, existing, job));
     const needsReplacement =
       wasRemoved &&
-      (schedulers.hasSameTiming(repeat, existing) ||
-        (await passesOverDate(this[internal.connection], scheduler as api.Scheduler)));
+      (schedulers.hasSameTiming(repeat, existing) || (await passesOverDate(connection, scheduler)));
     if (!runsNow && !needsReplacement) {
-      return new NextRun(this, scheduler as api.Scheduler);
+      return new NextRun(this, scheduler);
     }
     const runKey = firstRunKey ?? `instead-of-${existing?.lastJobId}`;
-    return this[internal.toJob](
-      (await this[internal.connection].call("TriggerScheduler", { name, runKey })).jobId,
-      job,
-    );
+    const { jobId: runId } = await connection.call("TriggerScheduler", { name, runKey });
+    return this[internal.toJob](runId, job);
   }
 
   #withDefaults(options: JobsOptions | undefined): JobsOptions {
@@ -626,11 +625,11 @@ export class Queue<
    */
   async #findOwnScheduler(id: string): Promise<api.Scheduler | undefined> {
     text(id, "id");
-    const own = await this[internal.findScheduler](
-      schedulers.toSchedulerName(this[internal.queueName], id),
-    );
+    const connection = this[internal.connection];
+    const name = schedulers.toSchedulerName(this[internal.queueName], id);
+    const own = await findScheduler(connection, name);
     const scheduler =
-      own ?? (escapeName(id) === id ? await this[internal.findScheduler](id) : undefined);
+      own ?? (escapeName(id) === id ? await findScheduler(connection, id) : undefined);
     return scheduler?.spec?.job?.queue === this.brokerName ? scheduler : undefined;
   }
 

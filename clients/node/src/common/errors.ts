@@ -130,6 +130,12 @@ export class RateLimitError extends Error {
   override name = "RateLimitError";
 }
 
+/** These errors report that the job has been moved, rather than that something failed. */
+export function isControlError(thrown: unknown): boolean {
+  const types = [DelayedError, RateLimitError, WaitingChildrenError, WaitingError];
+  return types.some((type) => thrown instanceof type);
+}
+
 const FINISH_MESSAGES: Partial<Record<FinishReason, string>> = {
   [FinishReason.STALLED]: "the job's lease expired more than maxStalledCount times",
   [FinishReason.ATTEMPT_TIMEOUT]: "the job exceeded its timeout",

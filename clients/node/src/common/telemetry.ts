@@ -1,5 +1,5 @@
 // BullMQ's interface for tracing and metrics, which packages such as bullmq-otel implement.
-import { DelayedError, RateLimitError, WaitingChildrenError, WaitingError } from "./errors";
+import { isControlError } from "./errors";
 import type { Untyped } from "./payloads";
 import { check } from "./validation";
 
@@ -96,7 +96,6 @@ export const checkTelemetry = check(
   (value) => "tracer" in Object(value),
 );
 
-const CONTROL_FLOW = [DelayedError, RateLimitError, WaitingChildrenError, WaitingError];
 const QUEUE_NAME = "bullmq.queue.name";
 const JOB_NAME = "bullmq.job.name";
 
@@ -224,7 +223,7 @@ async function inSpan<T>(
     const context = span.setSpanOnContext(parent);
     return await contextManager.with(context, () => run(span, context));
   } catch (error) {
-    if (!CONTROL_FLOW.some((type) => error instanceof type)) span.recordException(error);
+    if (!isControlError(error)) span.recordException(error);
     throw error;
   } finally {
     span.end();

@@ -36,6 +36,11 @@ export const text = check(
   "a non-empty, well-formed string",
   (value) => value !== "" && isText(value),
 );
+export const string = check("a string", isText);
+export const texts: Check = (value, path) => {
+  array(value, path);
+  for (const [index, item] of (value as unknown[]).entries()) text(item, `${path}[${index}]`);
+};
 export const milliseconds = integer(0, Number.MAX_SAFE_INTEGER);
 export const delayMs = check(
   "a number of milliseconds",

@@ -3,13 +3,10 @@ import { status } from "@grpc/grpc-js";
 import { type Attempt, type DurableHooks, describeError, type Outcome } from "../attempts/attempt";
 import {
   AnvilError,
-  DelayedError,
   hasReason,
+  isControlError,
   isTransient,
-  RateLimitError,
   UnrecoverableError,
-  WaitingChildrenError,
-  WaitingError,
 } from "../common/errors";
 import { type Init, truncate } from "../common/payloads";
 import { performance, setTimeout } from "../common/timers";
@@ -412,13 +409,6 @@ function held(reason: string): Outcome {
     delayMs: HOLD_DELAY_MS,
   };
   return { suspension: { ...release, hold: true, reason: truncate(reason, MAX_REASON_LENGTH) } };
-}
-
-/** These errors report that the job has been moved, rather than that something failed. */
-export function isControlError(thrown: unknown): boolean {
-  return [DelayedError, RateLimitError, WaitingChildrenError, WaitingError].some(
-    (kind) => thrown instanceof kind,
-  );
 }
 
 /** Returns the batcher in which the steps of all of a worker's jobs share requests. */

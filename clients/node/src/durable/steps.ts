@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { describeError } from "../attempts/attempt";
-import { AnvilError, UnrecoverableError } from "../common/errors";
+import { AnvilError, isControlError, UnrecoverableError } from "../common/errors";
 import { decodePayload, encodePayload, type Init } from "../common/payloads";
 import { sleep } from "../common/timers";
 import { callable, shape } from "../common/validation";
@@ -13,7 +13,7 @@ import {
   JOB_FIELDS,
   toBackoff,
 } from "../producer/job-options";
-import { checkCheckpointName, currentStep, isControlError, permanently, type Run } from "./run";
+import { checkCheckpointName, currentStep, permanently, type Run } from "./run";
 import { decodeFailure, encodeFailure } from "./saved-failures";
 
 /** The name of a step together with its own retry policy. */

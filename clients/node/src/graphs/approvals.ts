@@ -1,5 +1,5 @@
 import { decodeLeniently, rejectLosses, toJson, type Untyped } from "../common/payloads";
-import { check } from "../common/validation";
+import { string } from "../common/validation";
 import * as api from "../generated/api";
 import type { Request } from "../transport/codec";
 import type { Connection } from "../transport/connection";
@@ -11,8 +11,6 @@ export interface Decision {
   tokenName: string;
   decidedAt: number;
 }
-
-const string = check("a string", (value) => typeof value === "string" && value.isWellFormed());
 
 /**
  * A step that is waiting for a decision. `inputs` and `nextSteps` each cover up to 20 steps. They

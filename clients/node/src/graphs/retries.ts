@@ -1,7 +1,7 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
 import { type Init, toJson } from "../common/payloads";
-import { anyObject, anything, boolean, shape, text } from "../common/validation";
+import { anyObject, anything, boolean, shape, text, texts } from "../common/validation";
 import * as api from "../generated/api";
 import type { Connection } from "../transport/connection";
 
@@ -49,11 +49,8 @@ export function retryRequest(
 }
 
 function stepNames(value: unknown, path: string): void {
-  if (!Array.isArray(value)) {
-    text(value, path);
-    return;
-  }
-  for (const [index, name] of value.entries()) text(name, `${path}[${index}]`);
+  if (Array.isArray(value)) texts(value, path);
+  else text(value, path);
 }
 
 export async function planRetry(

@@ -1,8 +1,6 @@
 import type { Init } from "../common/payloads";
 import { decodeLeniently, type Untyped } from "../common/payloads";
 import {
-  array,
-  type Check,
   check,
   date,
   integer,
@@ -10,8 +8,11 @@ import {
   oneOf,
   shape,
   text,
+  texts,
 } from "../common/validation";
 import { ConcurrencyPolicy, type Schedule, type Scheduler } from "../generated/api";
+import type { Request } from "../transport/codec";
+import type { Connection } from "../transport/connection";
 import { type JobsOptions, toTimestamp } from "./job-options";
 
 export const POLICIES = {
@@ -82,11 +83,6 @@ export interface JobScheduler<Data = Untyped> extends RepeatOptions {
   template: { data: Data };
 }
 
-const texts: Check = (value, path) => {
-  array(value, path);
-  for (const [index, item] of (value as unknown[]).entries()) text(item, `${path}[${index}]`);
-};
-
 const checkRepeat = shape<RepeatOptions>(
   {
     pattern: text,
@@ -129,6 +125,16 @@ export function toSchedule(repeat: RepeatOptions): Init<Schedule> {
     endAtMs: toTimestamp(repeat.endDate),
     limit: repeat.limit,
   };
+}
+
+/** Creates or replaces a scheduler, and passes on the broker's warnings about it. */
+export async function storeScheduler(
+  connection: Connection,
+  request: Request<"UpsertScheduler">,
+): Promise<Scheduler> {
+  const { scheduler, warnings } = await connection.call("UpsertScheduler", request);
+  for (const warning of warnings) process.emitWarning(warning);
+  return scheduler as Scheduler;
 }
 
 export function fromScheduler({

@@ -33,6 +33,16 @@ export async function findJob(
   );
 }
 
+/** Returns the scheduler with this name in the broker, or undefined if there is none. */
+export async function findScheduler(
+  connection: Connection,
+  name: string,
+): Promise<api.Scheduler | undefined> {
+  text(name, "id");
+  const response = await connection.call("GetScheduler", { name }).catch(ignoreNotFound);
+  return response?.scheduler ?? undefined;
+}
+
 /**
  * Returns the state and outcome of each of a job's direct children.
  */

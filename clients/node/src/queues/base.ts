@@ -4,7 +4,7 @@ import { AnvilError, hasReason, ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
 import { toJson, type Untyped } from "../common/payloads";
-import { anything, check, integer, milliseconds, shape, text } from "../common/validation";
+import { anything, integer, milliseconds, shape, string, text } from "../common/validation";
 import * as api from "../generated/api";
 import { checkFinishedState, type FinishedState, type JobProgress } from "../jobs/base";
 import { removeJob } from "../jobs/removals";
@@ -50,7 +50,6 @@ export interface RetryJobsOptions {
   count?: number;
 }
 
-const string = check("a string", (value) => typeof value === "string" && value.isWellFormed());
 const checkSettings = shape<QueueSettings>({
   keepCompleted: integer(1),
   keepFailed: integer(1),
@@ -323,27 +322,8 @@ export abstract class QueueBase<
       .catch(ignoreNotFound);
   }
 
-  protected async [internal.findScheduler](name: string): Promise<api.Scheduler | undefined> {
-    text(name, "id");
-    return (
-      (await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound))
-        ?.scheduler ?? undefined
-    );
-  }
-
   protected [internal.schedulerList](selection?: SchedulerSelection): SchedulerList {
     return new SchedulerList(this[internal.connection], this.brokerName, selection);
-  }
-
-  protected async [internal.storeScheduler](
-    name: string,
-    spec: Init<api.SchedulerSpec>,
-    options: { runKey?: string; rejectMistakes?: boolean },
-  ): Promise<api.UpsertSchedulerResponse> {
-    const request = { scheduler: { name, spec }, ...options };
-    const response = await this[internal.connection].call("UpsertScheduler", request);
-    for (const warning of response.warnings) process.emitWarning(warning);
-    return response;
   }
 
   async getJobSchedulersCount(): Promise<number> {
