@@ -149,10 +149,8 @@ class Watcher {
   #cursor: string | undefined;
 
   static of(connection: Connection, queue: string): Watcher {
-    const byQueue = watchers.get(connection) ?? new Map<string, Watcher>();
-    const watcher = byQueue.get(queue) ?? new Watcher(connection, queue);
-    watchers.set(connection, byQueue.set(queue, watcher));
-    return watcher;
+    const byQueue = watchers.getOrInsertComputed(connection, () => new Map());
+    return byQueue.getOrInsertComputed(queue, () => new Watcher(connection, queue));
   }
 
   private constructor(
@@ -163,8 +161,8 @@ class Watcher {
   async wait(jobId: string, signal: AbortSignal): Promise<Outcome | undefined> {
     if (signal.aborted) return undefined;
     const waiter = new Deferred<Outcome | undefined>();
-    const waiters = this.#waiters.get(jobId) ?? new Set();
-    this.#waiters.set(jobId, waiters.add(waiter));
+    const waiters = this.#waiters.getOrInsertComputed(jobId, () => new Set());
+    waiters.add(waiter);
     signal.addEventListener("abort", () => waiter.resolve(undefined));
     if (!this.#isRunning) void this.#run();
     else if (this.#isOpen) void this.#check(jobId);

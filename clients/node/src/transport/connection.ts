@@ -273,9 +273,8 @@ export class Connection {
     request: Request<M>,
     select: (page: Response<M>) => T[],
   ): Promise<T[]> {
-    const values: T[] = [];
-    for await (const page of this.pages(method, request)) values.push(...select(page));
-    return values;
+    const selections = await Array.fromAsync(this.pages(method, request), select);
+    return selections.flat();
   }
 
   /** Requests every page and adds up the numbers that `count` returns. */
@@ -284,10 +283,8 @@ export class Connection {
     request: Request<M>,
     count: (page: Response<M>) => number,
   ): Promise<number> {
-    return (await this.collect(method, request, (page) => [count(page)])).reduce(
-      (total, part) => total + part,
-      0,
-    );
+    const counts = await Array.fromAsync(this.pages(method, request), count);
+    return counts.reduce((total, part) => total + part, 0);
   }
 
   stream<M extends Method>(method: M, onResponse: (response: Response<M>) => void): Stream<M> {
