@@ -19,7 +19,6 @@ from anvilmq_broker.domain import ids, nesting
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues.names import QUEUE_NAME, QUEUE_NAME_RULE
 from anvilmq_broker.gateway import limits
-from anvilmq_broker.gateway.descriptors import is_repeated
 from anvilmq_broker.gateway.errors import (
     Rejected,
     batch_too_large,
@@ -219,7 +218,7 @@ def message(request: Message, path: str = "") -> None:
     """
     for field, value in request.ListFields():
         field_path = f"{path}{field.name}"
-        if is_repeated(field):
+        if field.is_repeated:
             _repeated(field, value, field_path)
         elif field.type == FieldDescriptor.TYPE_MESSAGE:
             message(value, f"{field_path}.")

@@ -17,7 +17,6 @@ from google.protobuf.message import Message
 
 from anvilmq_broker.domain.queues.receipt import DIGEST_BYTES
 from anvilmq_broker.gateway.convert.common import JSON
-from anvilmq_broker.gateway.descriptors import is_repeated
 from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import types_pb2
 
@@ -77,7 +76,7 @@ def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | Non
     is_message = field.type == FieldDescriptor.TYPE_MESSAGE
     if field.name in _NORMALIZERS:
         return field.number, _NORMALIZERS[field.name]
-    if not is_repeated(field):
+    if not field.is_repeated:
         if not is_message:
             return field.number, None
         # Stored digests were computed with each submessage wrapped in a tuple, so the wrapper must

@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
-from anvilmq_broker.gateway.descriptors import is_repeated
 from anvilmq_broker.gateway.errors import batch_too_large
 from anvilmq_broker.gateway.limits import KIB, MIB
 
@@ -105,7 +104,7 @@ def _fields(descriptor: Descriptor) -> dict[int, _Field]:
 def _has_lists(descriptor: Descriptor) -> bool:
     """Return whether the message contains a list of messages at any depth."""
     return any(
-        is_repeated(field) or _has_lists(message)
+        field.is_repeated or _has_lists(message)
         for field in descriptor.fields
         if (message := field.message_type) is not None and not message.GetOptions().map_entry
     )
