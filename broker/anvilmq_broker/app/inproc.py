@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from pathlib import Path
 from typing import Final
@@ -205,10 +204,7 @@ class _Channel:
 
     def __init__(self, requests: AsyncIterator[Message]) -> None:
         self._requests = requests
-        self._responses: deque[bytes] = deque()
-        self._changed = asyncio.Event()
-        self._capacity = asyncio.Semaphore(_READ_AHEAD)
-        self._ended = False
+        self._responses = asyncio.Queue[bytes](_READ_AHEAD)
 
     async def read(self) -> bytes | None:
         """Return the client's next message, or None at the end of the stream."""
@@ -218,24 +214,18 @@ class _Channel:
 
     async def write(self, message: bytes) -> None:
         """Queue a response for the client, waiting if the buffer is full."""
-        await self._capacity.acquire()
-        if self._ended:
-            raise Broken
-        self._responses.append(message)
-        self._changed.set()
+        try:
+            await self._responses.put(message)
+        except asyncio.QueueShutDown:
+            raise Broken from None
 
     async def next_response(self) -> bytes | None:
         """Return the next response, or None once the call has finished and none is left to read."""
-        while not self._responses and not self._ended:
-            self._changed.clear()
-            await self._changed.wait()
-        if not self._responses:
+        try:
+            return await self._responses.get()
+        except asyncio.QueueShutDown:
             return None
-        self._capacity.release()
-        return self._responses.popleft()
 
     def end(self) -> None:
         """Close the stream to further writes."""
-        self._ended = True
-        self._changed.set()
-        self._capacity.release()
+        self._responses.shutdown()

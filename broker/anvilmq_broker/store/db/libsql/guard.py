@@ -58,11 +58,8 @@ def install(data_dir: Path) -> None:
 @contextmanager
 def suspended() -> Iterator[None]:
     """Let the store open its own connection. Unlike libsql, sqlite3 raises an audit event then."""
-    token = _suspended.set(True)
-    try:
+    with _suspended.set(True):
         yield
-    finally:
-        _suspended.reset(token)
 
 
 def _real(path: str | bytes | os.PathLike[str] | os.PathLike[bytes]) -> str:
