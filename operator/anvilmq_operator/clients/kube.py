@@ -68,11 +68,8 @@ _TABLE: Final[Mapping[str, tuple[str, str, str]]] = {
 @contextlib.contextmanager
 def broker_lane() -> Iterator[None]:
     """Run this block's API requests on the threads that are reserved for Brokers and resyncs."""
-    token = _LANE.set("broker")
-    try:
+    with _LANE.set("broker"):
         yield
-    finally:
-        _LANE.reset(token)
 
 
 class Kube:
@@ -93,7 +90,7 @@ class Kube:
     async def find(self, kind: str, namespace: str, name: str) -> dict[str, Any] | None:
         """Return the object, or None if it does not exist."""
         try:
-            return await self._call("get", _path(kind, namespace, name))
+            return await self._call("get", api_path(kind, namespace, name))
         except KubeError as error:
             if error.is_not_found:
                 return None
@@ -116,7 +113,7 @@ class Kube:
         while True:
             page = await self._call(
                 "get",
-                _path(kind, namespace),
+                api_path(kind, namespace),
                 limit=PAGE,
                 field_selector=field_selector,
                 label_selector=label_selector,
@@ -146,7 +143,7 @@ class Kube:
         """
         return await self._call(
             "create",
-            _path(kind, manifest["metadata"]["namespace"]),
+            api_path(kind, manifest["metadata"]["namespace"]),
             body=_as_yaml(manifest) if canonical else manifest,
             content_type="application/yaml" if canonical else "application/json",
             field_manager=MANAGER,
@@ -159,7 +156,7 @@ class Kube:
         conflicting fields.
         """
         meta = manifest["metadata"]
-        path = _path(manifest["kind"], meta["namespace"], meta["name"])
+        path = api_path(manifest["kind"], meta["namespace"], meta["name"])
         return await self._apply(
             path, manifest, dry_run="All" if dry_run else None, query_params=[_STRICT]
         )
@@ -196,7 +193,7 @@ class Kube:
         """Apply a merge patch. Fails with a conflict if it contains an outdated resourceVersion."""
         return await self._call(
             "patch",
-            _path(kind, namespace, name),
+            api_path(kind, namespace, name),
             body=patch,
             content_type="application/merge-patch+json",
             field_manager=MANAGER,
@@ -216,14 +213,14 @@ class Kube:
         if cascade:
             body["propagationPolicy"] = cascade
         try:
-            await self._call("delete", _path(kind, namespace, name), body=body)
+            await self._call("delete", api_path(kind, namespace, name), body=body)
         except KubeError as error:
             if not (error.is_not_found or error.is_conflict):
                 raise
 
     async def log_tail(self, namespace: str, pod: str, container: str) -> str:
         """Return the last few lines of a container's log."""
-        path = f"{_path('Pod', namespace, pod)}/log"
+        path = f"{api_path('Pod', namespace, pod)}/log"
         query = [("container", container), ("tailLines", 5), ("limitBytes", 16_384)]
         return await self._request(
             "get", path, lambda data: data.decode(errors="replace"), query_params=query
@@ -287,7 +284,7 @@ class Kube:
         return response
 
 
-def _path(kind: str, namespace: str | None, name: str = "") -> str:
+def api_path(kind: str, namespace: str | None, name: str = "") -> str:
     """Return the URL path of an object, or of its collection if it has no name."""
     group, version, plural = _TABLE[kind]
     root = f"/apis/{group}/{version}" if group else f"/api/{version}"
@@ -296,7 +293,7 @@ def _path(kind: str, namespace: str | None, name: str = "") -> str:
 
 
 def _status_path(key: model.Key) -> str:
-    return f"{_path(key.kind, key.namespace, key.name)}/status"
+    return f"{api_path(key.kind, key.namespace, key.name)}/status"
 
 
 def _as_yaml(manifest: Mapping[str, Any]) -> str:

@@ -16,14 +16,14 @@ from anvilmq.pods import attempt
 from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL, HandlerOwner, Pool
 from anvilmq_operator import model
 from anvilmq_operator.clients import credentials, observe
-from anvilmq_operator.clients.kube import BULK_LANE, Kube
+from anvilmq_operator.clients.kube import BULK_LANE, Kube, api_path
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner.deletions import Deletions
 from anvilmq_operator.runner.shared_reads import SharedReads
-from anvilmq_operator.runner.time_limits import time_limit
+from anvilmq_operator.runner.time_limits import give_up_after
 from anvilmq_operator.settings import Access
 
 RETRY_S: Final = 2.0
@@ -41,11 +41,6 @@ _START_WARNINGS: Final = (
 with a loop.
 """
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
-_WATCHED: Final = {
-    "Job": ("/apis/batch/v1", "jobs", "application/json"),
-    "Pod": ("/api/v1", "pods", "application/json"),
-    model.WORKER_POOL: (f"/apis/{model.API_VERSION}", "workerpools", _METADATA_ONLY),
-}
 
 _log = structlog.get_logger("anvilmq.runner")
 
@@ -107,10 +102,8 @@ class Cluster:
 
     async def wait_for(self, event: asyncio.Event, timeout_s: float) -> None:
         """Wait until the event is set or the time has passed, then clear the event."""
-        with contextlib.suppress(TimeoutError):
-            async with time_limit(self.clock) as limit:
-                limit.expire_in(timeout_s)
-                await event.wait()
+        async with give_up_after(self.clock, timeout_s):
+            await event.wait()
         event.clear()
 
     async def retry_until_available[T](
@@ -307,9 +300,8 @@ class Cluster:
         self, pod: str, query: Mapping[str, str]
     ) -> contextlib.AbstractAsyncContextManager[Any]:
         """Open a container's log. Raises aiohttp.ClientError or TimeoutError."""
-        return self._stream(
-            f"/api/v1/namespaces/{self.pool.namespace}/pods/{pod}/log", query, "*/*"
-        )
+        pod_path = api_path("Pod", self.pool.namespace, pod)
+        return self._stream(f"{pod_path}/log", query, "*/*")
 
     def watch(
         self, kind: str, selectors: Mapping[str, str]
@@ -317,7 +309,7 @@ class Cluster:
         """Open a watch, which starts with an event for each object. Raises aiohttp.ClientError or
         TimeoutError.
         """
-        prefix, plural, accept = _WATCHED[kind]
+        accept = _METADATA_ONLY if kind == model.WORKER_POOL else "application/json"
         # Version 0 accepts the API server's cache as it is. On an old etcd, a quiet kind's cache
         # never counts as fresh.
         query = {
@@ -326,7 +318,7 @@ class Cluster:
             "timeoutSeconds": str(_WATCH_S),
             **selectors,
         }
-        return self._stream(f"{prefix}/namespaces/{self.pool.namespace}/{plural}", query, accept)
+        return self._stream(api_path(kind, self.pool.namespace), query, accept)
 
     @contextlib.asynccontextmanager
     async def _stream(

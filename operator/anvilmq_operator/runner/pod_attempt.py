@@ -5,7 +5,6 @@ than failing it.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -35,7 +34,7 @@ from anvilmq_operator.runner.quota_line import QuotaLine
 from anvilmq_operator.runner.quota_wait import QuotaWait
 from anvilmq_operator.runner.start_reports import StartReports
 from anvilmq_operator.runner.stopping import Stopping
-from anvilmq_operator.runner.time_limits import TimeLimit, time_limit
+from anvilmq_operator.runner.time_limits import TimeLimit, give_up_after, time_limit
 from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import JobView, Watches
 from anvilmq_operator.runner.workspaces import NotReady, StepWorkspace
@@ -602,10 +601,8 @@ class PodAttempt:
     async def _drain_log(self, timeout_s: float) -> None:
         """Give the tasks that copy the pods' logs this long to finish, and then cancel them."""
         if self._log_tasks:
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(self._clock) as limit:
-                    limit.expire_in(timeout_s)
-                    await asyncio.wait(self._log_tasks)
+            async with give_up_after(self._clock, timeout_s):
+                await asyncio.wait(self._log_tasks)
         for task in self._log_tasks:
             task.cancel()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import re
 from typing import Any, Final
 
@@ -15,7 +14,7 @@ from anvilmq.pods.notes import Notes
 from anvilmq.runner.output import LineSplitter, LogWriter
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.cluster import RETRY_S, Cluster
-from anvilmq_operator.runner.time_limits import time_limit
+from anvilmq_operator.runner.time_limits import give_up_after
 
 LINE: Final = re.compile(rb"(\d{4}-[\d-]+T[\d:]+\.\d{9}(?:Z|[+-][\d:]+)) (.*)", re.DOTALL)
 """The kubelet's timestamps have a fixed width, so they can be compared as text."""
@@ -105,10 +104,8 @@ class PodLog:
                 return
             # Read again when the pod changes, or else after a delay. A stream can end without a
             # change to the pod, when the log is rotated or the kubelet is busy.
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(self._cluster.clock) as limit:
-                    limit.expire_in(RETRY_S)
-                    await updated.wait()
+            async with give_up_after(self._cluster.clock, RETRY_S):
+                await updated.wait()
 
     async def _read(self, container: str, *, follow: bool) -> str:
         """Copy the lines that are new, and return an error message if that fails."""

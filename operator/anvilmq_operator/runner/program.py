@@ -22,7 +22,7 @@ from anvilmq_operator.clock import Clock, SystemClock
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import pool
 from anvilmq_operator.runner import senders, settings
-from anvilmq_operator.runner.time_limits import time_limit
+from anvilmq_operator.runner.time_limits import give_up_after
 from anvilmq_operator.settings import Access
 
 if TYPE_CHECKING:
@@ -181,10 +181,8 @@ async def _shut_down(
     """Once `stopping` is set, stop taking jobs, and release those with pods to the next runner."""
     await stopping.wait()
     if pods is not None:
-        with contextlib.suppress(TimeoutError):
-            async with time_limit(clock) as limit:
-                limit.expire_in(_SUSPENDING_S)
-                await pods.line.close()
+        async with give_up_after(clock, _SUSPENDING_S):
+            await pods.line.close()
     # Upgrading the chart replaces the broker and the runner together. If a job's release cannot
     # reach the broker, its lease expires, which counts against the job as a stall. So wait for the
     # worker to reconnect.

@@ -4,7 +4,6 @@ reports its outcome.
 
 from __future__ import annotations
 
-import contextlib
 import math
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -24,7 +23,7 @@ from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.cluster import Cluster
-from anvilmq_operator.runner.time_limits import time_limit
+from anvilmq_operator.runner.time_limits import give_up_after
 from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import Watches
 
@@ -108,21 +107,19 @@ class Stopping:
         If the attempt has failed, first stop the pods and save `error` on the Job, so that a runner
         that adopts the Job reports the same error.
         """
-        with contextlib.suppress(TimeoutError):
-            async with time_limit(self._cluster.clock) as limit:
-                limit.expire_in(self._max_wait_s())
-                is_halted = error is not None and await self.halt(
-                    job_name, attempts.verdict_record(error)
+        async with give_up_after(self._cluster.clock, self._max_wait_s()):
+            is_halted = error is not None and await self.halt(
+                job_name, attempts.verdict_record(error)
+            )
+            while True:
+                listed = await self._waiter.request(
+                    lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}")
                 )
-                while True:
-                    listed = await self._waiter.request(
-                        lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}")
-                    )
-                    # Unless the Job was halted, only a pod that is being deleted is sure to stop.
-                    stopping = [pod for pod in listed if is_halted or pods.is_deleting(pod)]
-                    if not self.must_wait_for(stopping):
-                        return
-                    await self._waiter.pause(cluster.RETRY_S)
+                # Unless the Job was halted, only a pod that is being deleted is sure to stop.
+                stopping = [pod for pod in listed if is_halted or pods.is_deleting(pod)]
+                if not self.must_wait_for(stopping):
+                    return
+                await self._waiter.pause(cluster.RETRY_S)
 
     def must_wait_for(self, stopping: Sequence[Live], *, is_cleanup: bool = False) -> bool:
         """Return whether one of the pods may still be running, and if so, report that it blocks the

@@ -45,3 +45,12 @@ async def time_limit(clock: Clock) -> AsyncIterator[TimeLimit]:
             yield limit
         finally:
             limit.cancel()
+
+
+@contextlib.asynccontextmanager
+async def give_up_after(clock: Clock, seconds: float) -> AsyncIterator[None]:
+    """Leave the block without an error once this time has passed on `clock`."""
+    with contextlib.suppress(TimeoutError):
+        async with time_limit(clock) as limit:
+            limit.expire_in(seconds)
+            yield
