@@ -445,9 +445,7 @@ class PodAttempt:
             self._quota.observe(live, job_pods)
             if view.early_success or attempts.recorded_success(live):
                 return await self._succeed_despite_deletion(live, job_pods, view.early_success)
-            # A Job from AnvilMQ 0.2 has a podFailurePolicy, and replaces a disrupted pod itself.
-            replaces_own_pods = "podFailurePolicy" in live["spec"]
-            if not disruption and not replaces_own_pods:
+            if not disruption:
                 disruption = attempts.disruption(live, job_pods)
                 is_complete = attempts.is_complete(live)
                 if not disruption and not job_pods and is_complete:
