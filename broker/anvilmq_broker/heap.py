@@ -1,12 +1,13 @@
-"""Measures the process's memory and returns freed memory to the operating system.
+"""Measures the process's memory, tunes garbage collection and returns freed memory to the system.
 
-Measuring needs Linux, and returning memory needs glibc. On other systems these functions do
+Measuring needs Linux, and returning memory needs glibc. On other systems those functions do
 nothing.
 """
 
 from __future__ import annotations
 
 import ctypes
+import gc
 import mmap
 import os
 import sys
@@ -31,6 +32,16 @@ def configure() -> None:
         mallopt(_M_ARENA_MAX, 1)
         mallopt(_M_MMAP_THRESHOLD, 4 << 20)
         mallopt(_M_TRIM_THRESHOLD, _SLACK_BYTES)
+
+
+def tune_gc() -> None:
+    """Collect garbage less often, and exclude the objects created during startup.
+
+    Requests and batches allocate thousands of short-lived objects, but few cycles.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(50_000, 20, 100)
 
 
 def trim() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import signal
 from pathlib import Path
 from typing import Any, Final
@@ -44,8 +43,6 @@ another replica.
 Failing the readiness probe is not enough, because a Kubernetes Service does not close established
 connections.
 """
-GC_YOUNG: Final = 50_000
-"""Net number of allocations that triggers a garbage collection of the youngest generation."""
 
 
 class Config(msgspec.Struct, frozen=True):
@@ -78,11 +75,7 @@ def run(config: Config, reporter: Reporter) -> int:
         BindFailed: The gRPC address is unavailable.
     """
     process = Process(config, reporter, SystemClock())
-    # Requests allocate many short-lived objects but few cycles, so collect rarely and skip the
-    # objects created at startup.
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(GC_YOUNG, 20, 100)
+    heap.tune_gc()
     return uvloop.run(process.run())
 
 
