@@ -222,7 +222,4 @@ class Reconciler:
         )
 
     def _lock(self, key: model.Key) -> asyncio.Lock:
-        lock = self._locks.get(key)
-        if lock is None:
-            lock = self._locks[key] = asyncio.Lock()
-        return lock
+        return self._locks.setdefault(key, asyncio.Lock())

@@ -138,7 +138,4 @@ class Workqueue:
         block the others.
         """
         group = "" if key.kind in self._priority_kinds else key.namespace
-        semaphore = self._semaphores.get(group)
-        if semaphore is None:
-            semaphore = self._semaphores[group] = asyncio.Semaphore(MAX_CONCURRENCY)
-        return semaphore
+        return self._semaphores.setdefault(group, asyncio.Semaphore(MAX_CONCURRENCY))
