@@ -146,15 +146,22 @@ def policy_text(policy: types.JobPolicy) -> str:
     """Format the policy fields that are set, one per line, using the option names of
     `anvilmq add`.
     """
-    lines = [f"backoff {_backoff_text(policy.backoff)}"] if policy.HasField("backoff") else []
-    for field, _ in policy.ListFields():
-        name, is_duration = field.name.removesuffix("_ms"), field.name.endswith("_ms")
-        if name not in {"backoff", "max_attempts"}:
-            value = getattr(policy, field.name)
-            if is_duration:
-                value = "forever" if value < 0 else time_text.exact(value)
-            lines.append(f"{name.replace('_', '-')} {value}")
+    lines = [policy_line("backoff", policy.backoff)] if policy.HasField("backoff") else []
+    for field, value in policy.ListFields():
+        if field.name not in {"backoff", "max_attempts"}:
+            lines.append(policy_line(field.name, value))
     return "\n".join(lines)
+
+
+def policy_line(field: str, value: int | types.Backoff) -> str:
+    """Format a policy field with the name and syntax of its command-line option."""
+    if isinstance(value, types.Backoff):
+        text = _backoff_text(value)
+    elif field.endswith("_ms"):
+        text = "forever" if value < 0 else time_text.exact(value)
+    else:
+        text = str(value)
+    return f"{field.removesuffix('_ms').replace('_', '-')} {text}"
 
 
 def _backoff_text(backoff: types.Backoff) -> str:

@@ -6,6 +6,7 @@ from typing import Final
 
 from anvilmq import rate_limits
 from anvilmq.tooling import health, proto_values, time_text
+from anvilmq_cli.output.job_views import policy_line
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
 from anvilmq_proto.v1 import queue_service_pb2 as pb
@@ -87,6 +88,7 @@ def queues(now_ms: int) -> View[pb.Queue]:
 
 def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
     config = queue.config
+    defaults = [policy_line(field.name, value) for field, value in config.defaults.ListFields()]
     return [
         ("Name", queue.queue),
         ("Status", status(queue)),
@@ -123,24 +125,6 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
             "Ordering delay",
             time_text.exact(config.ordering_delay_ms) if config.ordering_delay_ms else "",
         ),
-        (
-            "Job defaults",
-            "\n".join(_default(field.name, value) for field, value in config.defaults.ListFields()),
-        ),
+        ("Job defaults", "\n".join(defaults)),
         ("Owner", proto_values.owner_text(queue)),
     ]
-
-
-def _default(field: str, value: int | types.Backoff) -> str:
-    """Format a default job option with the name and syntax of its command-line option."""
-    if isinstance(value, types.Backoff):
-        cap = (
-            f",max={time_text.exact(value.max_delay_ms)}"
-            if value.kind == types.BACKOFF_KIND_EXPONENTIAL
-            else ""
-        )
-        kind = proto_values.enum_label(types.BackoffKind, value.kind)
-        text = f"{kind}:{time_text.exact(value.delay_ms)}{cap},jitter={value.jitter:g}"
-    else:
-        text = time_text.exact(value) if field.endswith("_ms") else str(value)
-    return f"{field.removesuffix('_ms').replace('_', '-')} {text}"

@@ -38,6 +38,11 @@ def test_files_and_options_produce_the_same_settings(shell):
     ]
 
 
+def test_unlimited_default_retention_is_shown_as_forever(shell):
+    assert shell.run("queue set mail --retain-completed forever").code == 0
+    assert "Job defaults: retain-completed forever" in shell.run("queue get mail").lines
+
+
 def test_dry_run_does_not_create_the_queue(shell):
     assert shell.run("queue apply --dry-run -", stdin=SPEC).lines[1:] == ["mail created"]
     assert shell.run("queue list -o name").out == ""
