@@ -175,11 +175,8 @@ class Attempt(msgspec.Struct, eq=False):
         """Run one of the job's own calls on the I/O loop, even from outside its context."""
 
         async def run() -> T:
-            token = restarts.CALLER.set(self)
-            try:
+            with restarts.CALLER.set(self):
                 return await work()
-            finally:
-                restarts.CALLER.reset(token)
 
         return self.definition.app.client.io.run(run)
 

@@ -37,11 +37,8 @@ def acting_as(*, token: str = "", user: str = "") -> Iterator[None]:
         token: The token to send instead of the connection's own.
         user: The user's name to send instead of the connection's own.
     """
-    previous = _identity.set((token, user))
-    try:
+    with _identity.set((token, user)):
         yield
-    finally:
-        _identity.reset(previous)
 
 
 class BaseChannel(abc.ABC):

@@ -28,11 +28,8 @@ class _Executor(futures.ThreadPoolExecutor):
         caller = CALLER.get()
 
         def run() -> T:
-            token = CALLER.set(caller)
-            try:
+            with CALLER.set(caller):
                 return fn(*args, **kwargs)
-            finally:
-                CALLER.reset(token)
 
         return super().submit(run)
 

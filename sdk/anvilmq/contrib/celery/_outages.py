@@ -205,12 +205,9 @@ def publishing(headers: Mapping[str, Any]) -> Iterator[bool]:
         yield False
         return
     continues_task = task.is_followed_by(headers)
-    token = restarts.CALLER.set(_Continuation(task) if continues_task else task)
-    try:
-        with task.calling():
-            yield continues_task
-    finally:
-        restarts.CALLER.reset(token)
+    caller = _Continuation(task) if continues_task else task
+    with restarts.CALLER.set(caller), task.calling():
+        yield continues_task
 
 
 def _time_limit_s(task: Any, times: _Times) -> float:

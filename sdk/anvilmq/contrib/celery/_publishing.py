@@ -130,11 +130,8 @@ class Unsent:
 
     def collect(self, call: Callable[[], Any]) -> Any:
         """Run a function, and keep the messages that it publishes while the broker is away."""
-        token = _UNSENT.set(self)
-        try:
+        with _UNSENT.set(self):
             return call()
-        finally:
-            _UNSENT.reset(token)
 
     def send_or_keep(self, address: str, add: _Add) -> None:
         if address != self._outages.address:
@@ -153,13 +150,11 @@ class Unsent:
         """Send the messages, waiting for the broker until the job is interrupted."""
         while self._adds:
             add = self._adds.popleft()
-            token = restarts.CALLER.set(_outages.HeldJob(job))
-            try:
-                await add.send()
-            except errors.AnvilError as error:
-                _log.error("callback_not_sent: %s, job %s: %s", add.task_id, job.id, error)
-            finally:
-                restarts.CALLER.reset(token)
+            with restarts.CALLER.set(_outages.HeldJob(job)):
+                try:
+                    await add.send()
+                except errors.AnvilError as error:
+                    _log.error("callback_not_sent: %s, job %s: %s", add.task_id, job.id, error)
 
 
 _UNSENT: ContextVar[Unsent | None] = ContextVar("anvilmq_celery_unsent", default=None)

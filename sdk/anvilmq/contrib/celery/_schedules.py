@@ -390,11 +390,8 @@ def call(celery: Any, job: Job, name: str, stored_call: str | None = None) -> No
         return
     entry.options = {key: copy.copy(value) for key, value in entry.options.items()}
     _count_from_due_time(celery.amqp)
-    token = _DUE_AT.set(job.created_at.astimezone(celery.timezone))
-    try:
+    with _DUE_AT.set(job.created_at.astimezone(celery.timezone)):
         scheduler.apply_entry(entry)  # Sentry's cron monitoring wraps this method.
-    finally:
-        _DUE_AT.reset(token)
     if error := scheduler.error:
         if isinstance(error.__context__, OperationalError):
             raise error  # The job is retried after the outage.
