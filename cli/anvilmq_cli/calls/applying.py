@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import batched
 from typing import TYPE_CHECKING
 
 from anvilmq import errors
@@ -52,8 +53,7 @@ async def apply[T, M: "Message"](
     applied: list[M] = []
     async with cli.admin() as admin:
         try:
-            for first in range(0, len(valid), at_once):
-                batch = valid[first : first + at_once]
+            for batch in batched(valid, at_once, strict=False):
                 calls = [upsert(admin, definition) for _, definition in batch]
                 outcomes = await asyncio.gather(*calls, return_exceptions=True)
                 applied += [one for one in outcomes if not isinstance(one, BaseException)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
+from itertools import batched
 from typing import Any, Final
 
 from anvilmq.app import Anvil
@@ -58,11 +59,8 @@ def pools(app: Anvil, concurrency: int) -> list[Pool]:
     """Return worker pools that together serve all the app's queues, with at most MAX_QUEUES in
     each.
     """
-    queues = tuple(dict.fromkeys(job.queue for job in app.registry))
-    return [
-        Pool(queues[first : first + MAX_QUEUES], concurrency)
-        for first in range(0, len(queues), MAX_QUEUES)
-    ]
+    queues = dict.fromkeys(job.queue for job in app.registry)
+    return [Pool(batch, concurrency) for batch in batched(queues, MAX_QUEUES, strict=False)]
 
 
 def runner_jobs(

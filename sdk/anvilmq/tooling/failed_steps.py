@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from itertools import batched
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
@@ -69,8 +70,7 @@ async def fetch_labels(admin: Admin, roots: Sequence[types.Job]) -> dict[str, st
     """
     failed = [root for root in roots if root.state == types.JOB_STATE_FAILED]
     labels: dict[str, str] = {}
-    for start in range(0, len(failed), _CONCURRENT_RUNS):
-        batch = failed[start : start + _CONCURRENT_RUNS]
+    for batch in batched(failed, _CONCURRENT_RUNS, strict=False):
         texts = await asyncio.gather(*(_fetch_label(admin, root) for root in batch))
         labels.update(zip([root.job_id for root in batch], texts, strict=True))
     return labels

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import batched
 
 import msgspec
 
@@ -15,10 +16,8 @@ _FLOWS_PER_CALL = 100
 async def fetch(admin: Admin, flow_ids: Sequence[str]) -> list[FlowSummary]:
     """Return the summaries of the flows that still exist, with their parameters."""
     flows: list[FlowSummary] = []
-    for start in range(0, len(flow_ids), _FLOWS_PER_CALL):
-        request = BatchGetFlowsRequest(
-            flow_ids=flow_ids[start : start + _FLOWS_PER_CALL], include_source=True
-        )
+    for batch in batched(flow_ids, _FLOWS_PER_CALL, strict=False):
+        request = BatchGetFlowsRequest(flow_ids=batch, include_source=True)
         flows += (await admin.batch_get_flows(request)).flows
     return flows
 

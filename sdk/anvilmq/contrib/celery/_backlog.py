@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from itertools import batched
 from typing import Final
 
 from anvilmq import errors
@@ -53,8 +54,7 @@ def _delete_postponed(anvil: Anvil, info: QueueInfo) -> int:
     """Delete a queue's postponed tasks, in batches of concurrent calls, and return their number."""
     deleted = 0
     for job_ids in _postponed_pages(anvil, info):
-        for start in range(0, len(job_ids), _messages.CONCURRENT_CALLS):
-            batch = job_ids[start : start + _messages.CONCURRENT_CALLS]
+        for batch in batched(job_ids, _messages.CONCURRENT_CALLS, strict=False):
             requests = [jobs.DeleteJobRequest(job_id=job_id) for job_id in batch]
             calls = [anvil.client.call(jobs.DeleteJobResponse, request) for request in requests]
             for call in calls:

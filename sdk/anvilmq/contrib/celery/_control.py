@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
+from itertools import batched
 from typing import Any, Final
 
 from celery import states
@@ -169,8 +170,7 @@ def _revoke(anvil: Anvil, celery: Any, task_ids: Sequence[str], terminate: bool)
     cancelled job.
     """
     active = functools.cache(lambda: _active(anvil))
-    for start in range(0, len(task_ids), _MAX_LISTED):
-        batch = task_ids[start : start + _MAX_LISTED]
+    for batch in batched(task_ids, _MAX_LISTED, strict=False):
         unfinished, has_lists = _find_unfinished(anvil, batch)
         # Scheduled jobs, and jobs that reuse a task ID, have no custom ID.
         if missing := set(batch) - {job.payload["id"] for job in unfinished}:
@@ -214,11 +214,9 @@ def _find_unfinished(anvil: Anvil, task_ids: Sequence[str]) -> tuple[list[Info],
 
 def _list_unfinished(anvil: Anvil, filters: Sequence[jobs.JobFilter]) -> list[Info]:
     listed: list[Info] = []
-    for start in range(0, len(filters), _messages.CONCURRENT_CALLS):
-        for lookup in [
-            _start_listing(anvil, one)
-            for one in filters[start : start + _messages.CONCURRENT_CALLS]
-        ]:
+    for batch in batched(filters, _messages.CONCURRENT_CALLS, strict=False):
+        lookups = [_start_listing(anvil, job_filter) for job_filter in batch]
+        for lookup in lookups:
             listed += [job for job in lookup() if job.finished_at is None]
     return listed
 
@@ -237,11 +235,9 @@ def _cancel(anvil: Anvil, selected: Sequence[Info], terminate: bool, has_lists: 
         )
         while (page := anvil.client.call(jobs.CancelJobsResponse, request).result()).more:
             request.page_token = page.next_page_token
-    for start in range(0, len(singles), _messages.CONCURRENT_CALLS):
-        for call in [
-            anvil.client.call(jobs.CancelJobResponse, one)
-            for one in singles[start : start + _messages.CONCURRENT_CALLS]
-        ]:
+    for batch in batched(singles, _messages.CONCURRENT_CALLS, strict=False):
+        calls = [anvil.client.call(jobs.CancelJobResponse, single) for single in batch]
+        for call in calls:
             with contextlib.suppress(*_ENDED):
                 call.result()
 

@@ -7,6 +7,7 @@ import contextlib
 import stat
 import tarfile
 from collections.abc import AsyncIterator, Iterator, Sequence
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -72,8 +73,8 @@ class WorkspaceFiles:
         """Run a command on paths in the workspace, and return whether it succeeded for all."""
         engine = self._engine
         has_succeeded = True
-        for start in range(0, len(names), _NAMES_PER_COMMAND):
-            paths = [f"{_DIRECTORY}/{name}" for name in names[start : start + _NAMES_PER_COMMAND]]
+        for batch in batched(names, _NAMES_PER_COMMAND, strict=False):
+            paths = [f"{_DIRECTORY}/{name}" for name in batch]
             async with self._container([*command, *paths], may_run=True) as container_id:
                 await engine.call(engine.api.start, container_id)
                 outcome = await engine.call(engine.api.wait, container_id)
