@@ -314,7 +314,4 @@ def _run(command: Command, cli: Cli, values: dict[str, Any]) -> int | None:
         return result
     import asyncio
 
-    async def wait() -> int | None:
-        return await result
-
-    return asyncio.run(wait())
+    return asyncio.run(result)

@@ -55,11 +55,7 @@ def decoder(annotation: Any) -> Decoder:
 
 def union_members(annotation: Any) -> tuple[Any, ...]:
     """Return the members of a union, or an empty tuple for any other annotation."""
-    return (
-        typing.get_args(annotation)
-        if typing.get_origin(annotation) in (typing.Union, types.UnionType)
-        else ()
-    )
+    return typing.get_args(annotation) if isinstance(annotation, types.UnionType) else ()
 
 
 def field_types(annotation: Any) -> dict[str, Any]:

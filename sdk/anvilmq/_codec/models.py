@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import inspect
 import typing
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
@@ -70,7 +69,7 @@ def validate(model_type: Any, value: object) -> object:
     except ValueError as error:
         # Some custom types and validators work only in Python mode.
         try:
-            return model_type.model_validate(value, **_validation_options())
+            return model_type.model_validate(value, by_name=True)
         except ValueError:
             raise error from None
 
@@ -80,19 +79,7 @@ def decoder(annotation: Any) -> Callable[[bytes], Any]:
     """Return a JSON decoder that accepts both field names and aliases."""
     from pydantic import TypeAdapter
 
-    return functools.partial(TypeAdapter(annotation).validate_json, **_validation_options())
-
-
-@functools.cache
-def _validation_options() -> dict[str, Any]:
-    from pydantic import BaseModel
-
-    # Before pydantic 2.11 only aliases are accepted, and `encode` selects the aliased form.
-    return (
-        {"by_name": True}
-        if "by_name" in inspect.signature(BaseModel.model_validate).parameters
-        else {}
-    )
+    return functools.partial(TypeAdapter(annotation).validate_json, by_name=True)
 
 
 def _secret_paths(value: object, path: str = "") -> Iterator[str]:
