@@ -15,8 +15,7 @@ from anvilmq._app.signals import SignalCalls
 from anvilmq._codec import Codec, option_values
 from anvilmq._jobs import signatures
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
-from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq._transport.routines import blocking
+from anvilmq._transport.routines import blocking, drive
 from anvilmq._worker import hooks
 from anvilmq._worker.execution import Observer
 from anvilmq._worker.hooks import Hook, StartupHook
@@ -295,29 +294,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             BulkStopped: An entire batch failed. The error contains the results of earlier batches.
             ValueError: `atomic` is set and the jobs do not fit in one batch.
         """
-        return await bulk.drive(self._bulk(specs, atomic, timeout, on_progress))
-
-    def add_bulk_sync[R](
-        self,
-        specs: Iterable[Spec[R]],
-        *,
-        atomic: bool = False,
-        timeout: Duration | None = None,
-        on_progress: Progress | None = None,
-    ) -> BulkResult[R]:
-        """Blocking version of `add_bulk`, for code that is not running in an event loop."""
-        forbid_on_loop("add_bulk")
-        return bulk.drive_sync(self._bulk(specs, atomic, timeout, on_progress))
-
-    def _bulk[R](
-        self,
-        specs: Iterable[Spec[R]],
-        atomic: bool,
-        timeout: Duration | None,
-        on_progress: Progress | None,
-    ) -> bulk.Steps[R]:
         timeout_s = BATCH_TIMEOUT_S if timeout is None else durations.parse_s(timeout)
-        return bulk.steps(
+        steps = bulk.steps(
             self.client,
             specs,
             atomic=atomic,
@@ -326,6 +304,9 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             on_progress=on_progress,
             middleware=self.middleware,
         )
+        return await drive(steps)
+
+    add_bulk_sync = blocking(add_bulk)
 
     def add_middleware(self, middleware: Middleware) -> None:
         """Wrap this app's enqueue calls and attempts. The first middleware added is outermost.

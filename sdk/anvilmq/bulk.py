@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from functools import partial
 from typing import Any
 
@@ -12,9 +12,7 @@ from anvilmq._producer.bulks import BATCH_BYTES, BATCH_JOBS, Lane
 from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
 from anvilmq._producer.entries import Added, BatchResponse, EncodedJob, read_outcomes
-from anvilmq._transport.iothread import Reply
-from anvilmq._transport.routines import drive as drive  # noqa: PLC0414
-from anvilmq._transport.routines import drive_sync as drive_sync  # noqa: PLC0414
+from anvilmq._transport.routines import Routine
 from anvilmq.handles import Handle
 
 Progress = Callable[[int, int | None], object]
@@ -84,10 +82,6 @@ class BulkResult[R]:
         self._outcomes.extend(outcomes)
 
 
-Batch = Reply[BatchResponse]
-type Steps[R] = Generator[Batch, BatchResponse, BulkResult[R]]
-
-
 def steps[R](
     client: Client,
     specs: Iterable[Spec[R]],
@@ -97,7 +91,7 @@ def steps[R](
     on_progress: Progress | None,
     middleware: Sequence[EnqueueMiddleware] = (),
     has_own_timeout: bool = False,
-) -> Steps[R]:
+) -> Routine[BulkResult[R]]:
     """Send batches, yielding each pending response for `drive` or `drive_sync` to wait on."""
     result: BulkResult[R] = BulkResult()
     total = len(specs) if isinstance(specs, Sized) else None

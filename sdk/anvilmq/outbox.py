@@ -34,6 +34,7 @@ from anvilmq._producer.entries import EncodedJob
 from anvilmq._producer.protocols import App
 from anvilmq._transport.clock import SystemClock
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.routines import drive_sync
 from anvilmq.durations import Duration
 from anvilmq.jobs import ForeignJob
 from anvilmq_proto.v1 import types_pb2
@@ -388,7 +389,7 @@ class Relay:
         return Spec(self._ref, EncodedJob(job.SerializeToString(), data), size)
 
     def _send(self, specs: Sequence[Spec[object]], *, atomic: bool) -> None:
-        bulk.drive_sync(
+        drive_sync(
             bulk.steps(
                 self._app.client, specs, atomic=atomic, timeout_s=BATCH_TIMEOUT_S, on_progress=None
             )

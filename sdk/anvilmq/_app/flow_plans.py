@@ -14,8 +14,7 @@ from anvilmq._jobs import call_digests, flow_calls
 from anvilmq._jobs.specs import JobRef, Spec, not_a_spec_error
 from anvilmq._producer.entries import EncodedJob
 from anvilmq._producer.protocols import JobType
-from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq._transport.routines import Routine, drive, drive_sync
+from anvilmq._transport.routines import blocking
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle
 from anvilmq.graphs import Graph, Pipeline, Shape, Step
@@ -134,19 +133,13 @@ class _PipelineHandle(FlowHandle[Any]):
         self._specs = specs
 
     async def result(self, *, timeout: Duration | None = None) -> Any:
-        return await drive(self._decode(await super().result(timeout=timeout)))
-
-    def result_sync(self, *, timeout: Duration | None = None) -> Any:
-        forbid_on_loop("result")
-        return drive_sync(self._decode(super().result_sync(timeout=timeout)))
-
-    def _decode(self, results: Mapping[str, Any]) -> Routine[Any]:
+        results = await super().result(timeout=timeout)
         values = {
             name: (msgspec.json.encode(value), _codec.JSON) for name, value in results.items()
         }
         if any(name not in values for name in _names(self._shape)):
             # The root omits results that are too large or are not JSON.
-            children = yield self._client.run(flow_calls.get_children, self.id)
+            children = await self._client.run(flow_calls.get_children, self.id)
             values |= {child.key: (child.value, child.value_content_type) for child in children}
 
         def decode(shape: Shape) -> Any:
@@ -160,6 +153,8 @@ class _PipelineHandle(FlowHandle[Any]):
             return _codec.decode(*values[shape.name], ref.result_type, ref.app.codec)
 
         return decode(self._shape)
+
+    result_sync = blocking(result)  # type: ignore[arg-type]  # Only the type of `self` differs.
 
 
 def _names(shape: Shape) -> list[str]:

@@ -14,7 +14,6 @@ from anvilmq._app.connection import AppConnection
 from anvilmq._app.flow_plans import Flow
 from anvilmq._codec import Codec
 from anvilmq._producer.entries import EncodedJob
-from anvilmq._transport.iothread import Reply
 from anvilmq._transport.routines import blocking
 from anvilmq.graphs import Graph, Pipeline, Template
 from anvilmq.handles import Handle
@@ -70,33 +69,30 @@ class ScheduleCalls(AppConnection):
             TypeError: An option is unknown or has the wrong type.
             ValueError: An option has an invalid value.
         """
-        return await self._schedule(name, spec, options)
-
-    schedule_sync = blocking(schedule)
-
-    def _schedule(
-        self, name: str, flow: Flow | Template | str, options: ScheduleOptions
-    ) -> Reply[Scheduler]:
-        if isinstance(flow, Template):
+        if isinstance(spec, Template):
             if options.get("parameters") is not None:
                 raise TypeError("pass the parameters to Template(...), and omit `parameters`")
-            options = {**options, "parameters": flow.params}
-            flow = flow.name
-        if isinstance(flow, Graph | Pipeline):
+            options = {**options, "parameters": spec.params}
+            spec = spec.name
+        if isinstance(spec, Graph | Pipeline):
             # The scheduler is checked with a plain job in the flow's queue, because a step has more
             # options.
-            queue = next((spec.wire.queue for spec in flow_plans.plan(flow).specs), "")
-            job = types_pb2.JobSpec(queue=queue, name=flow.name)
+            queue = next((step.wire.queue for step in flow_plans.plan(spec).specs), "")
+            job = types_pb2.JobSpec(queue=queue, name=spec.name)
             plain = Spec(
-                self._ref_of(types_pb2.Job(queue=queue or "default", name=flow.name, jobless=True)),
+                self._ref_of(types_pb2.Job(queue=queue or "default", name=spec.name, jobless=True)),
                 EncodedJob(job.SerializeToString(), b""),
                 0,
             )
-            return self.client.run(schedules.upsert, name, plain, options, flow_plans.to_root(flow))
-        root = flow_plans.to_root(flow) if isinstance(flow, Spec) and flow.children else None
-        if isinstance(flow, Spec) and root is None:
-            flow = _without_references(flow)
-        return self.client.run(schedules.upsert, name, flow, options, root)
+            return await self.client.run(
+                schedules.upsert, name, plain, options, flow_plans.to_root(spec)
+            )
+        root = flow_plans.to_root(spec) if isinstance(spec, Spec) and spec.children else None
+        if isinstance(spec, Spec) and root is None:
+            spec = _without_references(spec)
+        return await self.client.run(schedules.upsert, name, spec, options, root)
+
+    schedule_sync = blocking(schedule)
 
     async def unschedule(self, name: str) -> bool:
         """Delete a scheduler. Jobs that it already added are not affected.
