@@ -106,10 +106,7 @@ class Handlers:
         awaiting: Any = attempt.coroutine
         if awaiting is None or awaiting.cr_running:
             return _thread_stack(attempt.thread_id or self._thread_id)
-        frames = []
-        while (frame := getattr(awaiting, "cr_frame", None)) is not None:
-            frames.append((frame, frame.f_lineno))
-            awaiting = awaiting.cr_await
+        frames = [(frame, frame.f_lineno) for frame in branches.await_frames(awaiting)]
         return "".join(traceback.StackSummary.extract(frames).format())
 
     def stop(self) -> None:

@@ -12,13 +12,13 @@ import os
 import shutil
 import socket
 import sys
-import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent import futures
 from typing import Any, Final, NamedTuple
 
 import docker
 
+from anvilmq._transport.threads import call_in_thread
 from anvilmq.local.engine import podman, settings
 
 ERRORS: Final = (docker.errors.DockerException, OSError)
@@ -78,7 +78,8 @@ class Engine:
 
         Cancelling the caller does not stop the call, so it is tracked for `wait_for_pending_calls`.
         """
-        future = _in_thread(lambda: function(*args, **options))
+        # A thread pool could fill up, because each running container occupies a thread.
+        future = call_in_thread(lambda: function(*args, **options))
         self._pending.add(future)
         future.add_done_callback(self._pending.discard)
         return await asyncio.wrap_future(future)
@@ -87,13 +88,13 @@ class Engine:
         """Run a long blocking call, such as an image pull, in a thread. `wait_for_pending_calls`
         ignores it.
         """
-        return await asyncio.wrap_future(_in_thread(function))
+        return await asyncio.wrap_future(call_in_thread(function))
 
     async def wait_for_pending_calls(self) -> None:
         """Wait for the calls that `call` has started, so that none creates a container or a volume
         after a clean-up.
         """
-        await asyncio.wrap_future(_in_thread(lambda: futures.wait(self._pending.copy())))
+        await asyncio.wrap_future(call_in_thread(lambda: futures.wait(self._pending.copy())))
 
 
 def explain(error: BaseException) -> str:
@@ -114,25 +115,6 @@ def _root_cause(error: BaseException) -> object:
     if isinstance(innermost, OSError):
         return innermost.strerror or innermost
     return error
-
-
-def _in_thread[T](function: Callable[[], T]) -> futures.Future[T]:
-    """Run a function in a new daemon thread, and return the future of its result.
-
-    A thread pool is not used, because each running container occupies a thread and could fill it.
-    """
-    future: futures.Future[T] = futures.Future()
-    # A thread cannot be cancelled, so mark the future as running, which prevents its cancellation.
-    future.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            future.set_result(function())
-        except Exception as error:  # noqa: BLE001 - the caller receives it
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="anvilmq-engine", daemon=True).start()
-    return future
 
 
 @contextlib.asynccontextmanager
@@ -192,7 +174,7 @@ async def _open(address: _Address, *, is_own_service: bool = False) -> Engine:
             f"{address.source}: an ssh:// address needs another package; "
             "run: pip install 'docker[ssh]'"
         )
-    api, version = await asyncio.wrap_future(_in_thread(lambda: _create_client(address)))
+    api, version = await asyncio.wrap_future(call_in_thread(lambda: _create_client(address)))
     return Engine(api, address.url, version, is_own_service=is_own_service)
 
 
