@@ -39,12 +39,7 @@ def _parameters_text(flow: flows.FlowSummary) -> str:
 def summary(now_ms: int, root: types.Job) -> View[flows.FlowSummary]:
     """Return the view for `flow get`."""
     return View(
-        columns=(
-            Column("ID", lambda flow: flow.flow_id),
-            Column("STATE", _state_text),
-            Column("PROGRESS", lambda flow: progress_text(flow.counts)),
-            Column("AGE", lambda flow: time_text.age(flow.created_at_ms, now_ms)),
-        ),
+        columns=(),
         details=lambda flow: [
             ("Id", flow.flow_id),
             ("Template", flow.template),
@@ -96,7 +91,6 @@ def roots(
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
         ),
-        details=lambda job: job_views.details(job, now_ms),
         name=lambda job: job.job_id,
     )
 

@@ -165,7 +165,7 @@ class InlineIo(Io):
 class IoThread(Io):
     """Runs I/O in a dedicated thread."""
 
-    def __init__(self, clock: Clock | None = None) -> None:
+    def __init__(self) -> None:
         self._startup_error: BaseException | None = None
         # Wait on a native lock, because the caller holds the process lock and must not switch
         # greenlets.
@@ -177,7 +177,7 @@ class IoThread(Io):
         self._starting.acquire()
         if self._startup_error is not None:
             raise self._startup_error
-        super().__init__(self.loop, clock or SystemClock())
+        super().__init__(self.loop, SystemClock())
 
     def stop(self) -> None:
         if os.getpid() != self._pid or not self._thread.is_alive():
