@@ -26,6 +26,8 @@ def respond_or_wait(
     assert peer is not None
     if outcome.deliveries or not claim.wait_ms or peer.closed:
         kept = _truncate(memory, batch, iteration, outcome.deliveries)
+        for delivery in kept:
+            memory.dispatcher.mark_served(delivery.queue)
         size = sum(len(delivery.data) + delivery.checkpoint_bytes for delivery in kept)
         iteration.bytes += size
         iteration.claimed_bytes += size

@@ -151,6 +151,16 @@ class Dispatcher:
         state = self._queues.get(queue)
         return () if state is None else state.pools
 
+    def in_serving_order(self, queues: Iterable[str]) -> list[str]:
+        """Return the queues, starting with the least recently served."""
+        states = self._queues
+        return sorted(queues, key=lambda queue: states[queue].served if queue in states else 0)
+
+    def mark_served(self, queue: str) -> None:
+        """Record that a ClaimJobs call took a job from the queue without waiting."""
+        self._sequence += 1
+        self._queue_state(queue).served = self._sequence
+
     def queued(self, queue: str, ready_at_ms: int) -> None:
         """Record that the queue has a job that can be claimed from `ready_at_ms` onwards."""
         state = self._queues.get(queue) or self._queue_state(queue)
@@ -400,12 +410,13 @@ class Dispatcher:
             self.add_credit(pool, 0)
 
     def _watch(self, state: QueueState) -> None:
-        """Schedule a check of the queue at its `ready_at` time. A time of 0 means immediately."""
+        """Schedule a check of the queue at its `ready_at` time.
+
+        A queue that is ready now also gets a timer, because `has_work` sorts the queues that are
+        due. If it skipped that, it would take every free slot from its pools' other queues.
+        """
         assert state.ready_at is not None
-        if state.ready_at:
-            self._later.set(state.name, state.ready_at)
-        else:
-            self._ready[state] = None
+        self._later.set(state.name, state.ready_at)
 
     def _queue_state(self, queue: str) -> QueueState:
         state = self._queues.get(queue)
