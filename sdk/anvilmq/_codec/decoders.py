@@ -16,7 +16,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from anvilmq._codec import models
+from anvilmq._codec import models, type_hints
 
 Decoder = Callable[[bytes], Any]
 
@@ -36,6 +36,8 @@ def decoder(annotation: Any) -> Decoder:
     """Return a cached decoder. Creating one costs about as much as using it 100 times."""
     try:
         return _msgspec_decoder(annotation)
+    except NameError as error:
+        raise type_hints.unresolved_error(f"a field in {annotation}", error) from error
     except TypeError:
         origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
         if origin is Annotated and models.contains_model(annotation):

@@ -40,7 +40,12 @@ def resolve(fn: Callable[..., Any], name: str, owner: str) -> Any:
     try:
         return typing.get_type_hints(holder, namespace, type_parameters)[name]
     except (NameError, AttributeError, SyntaxError) as error:
-        raise TypeError(
-            f"cannot resolve a type annotation of {owner}: {error}. "
-            "Define or import the type at module level, outside `if TYPE_CHECKING`"
-        ) from error
+        raise unresolved_error(owner, error) from error
+
+
+def unresolved_error(owner: str, error: Exception) -> TypeError:
+    """Return the error for an annotation of `owner` that could not be evaluated."""
+    return TypeError(
+        f"cannot resolve a type annotation of {owner}: {error}. "
+        "Define or import the type at module level, outside `if TYPE_CHECKING`"
+    )

@@ -258,6 +258,35 @@ async def test_worker_needs_only_the_payload_annotation(app):
 
 
 @dataclass
+class Ratio:
+    value: Real | None = None
+
+
+class RatioFields(TypedDict):
+    value: NotRequired[Real]
+
+
+class RatioStruct(msgspec.Struct):
+    value: Real | None = None
+
+
+@dataclass
+class Report:
+    ratio: Ratio | None = None
+
+
+@pytest.mark.parametrize("payload_type", [Ratio, RatioFields, RatioStruct, Report, Ratio | None])
+async def test_field_type_that_is_imported_only_for_type_checking_is_explained(app, payload_type):
+    @app.job(queue="q", max_attempts=1)
+    async def read(job, args: payload_type) -> None: ...
+
+    async with testing.env(app):
+        handle = await app.ref("q", "read").add({})
+        with pytest.raises(JobFailed, match=r"'Real' is not defined.*outside `if TYPE_CHECKING`"):
+            await handle.result()
+
+
+@dataclass
 class Refund:
     total: int
 
