@@ -1,5 +1,4 @@
 // These are the client's errors with BullMQ's default messages, which some applications compare.
-import { inspect } from "node:util";
 import * as client from "../common/errors";
 import { FinishReason } from "../generated/api";
 
@@ -8,8 +7,6 @@ export const RATE_LIMIT_ERROR = "bullmq:rateLimitExceeded";
 export const UNRECOVERABLE_ERROR = "bullmq:unrecoverable";
 export const WAITING_CHILDREN_ERROR = "bullmq:movedToWaitingChildren";
 export const WAITING_ERROR = "bullmq:movedToWait";
-/** The text of an object that does not define `toString`. */
-export const OBJECT_PLACEHOLDER = "[object Object]";
 
 /** Returns BullMQ's wording for the failures that the broker decides. */
 export function toFailedReason(reason: FinishReason | undefined, message: string): string {
@@ -21,17 +18,14 @@ export function toFailedReason(reason: FinishReason | undefined, message: string
 
 /**
  * Returns a thrown value as an error. As in BullMQ, an object keeps its message, name and stack,
- * and the value itself becomes the cause.
- *
- * @param describe Returns the message for a value that has no text of its own.
+ * and the value itself becomes the cause. The message never shows an object's other properties,
+ * because they can hold credentials.
  */
-export function wrapThrown(thrown: unknown, describe: (value: unknown) => string = inspect): Error {
+export function wrapThrown(thrown: unknown): Error {
   if (thrown instanceof Error || Error.isError(thrown)) return thrown;
   try {
     const fields: Record<string, unknown> = Object(thrown);
-    const text = String(fields.message ?? thrown);
-    const isPlaceholder = typeof thrown === "object" && text === OBJECT_PLACEHOLDER;
-    const error = new Error(isPlaceholder ? describe(thrown) : text, { cause: thrown });
+    const error = new Error(String(fields.message ?? thrown), { cause: thrown });
     for (const property of ["name", "stack"] as const) {
       const value = fields[property];
       if (typeof value === "string") error[property] = value;
@@ -39,7 +33,7 @@ export function wrapThrown(thrown: unknown, describe: (value: unknown) => string
     return error;
   } catch {
     // A getter has thrown, or the object cannot be converted to a string.
-    return new Error(describe(thrown));
+    return new Error("[object Object]");
   }
 }
 

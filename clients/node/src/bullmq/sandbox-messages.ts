@@ -7,7 +7,7 @@ import {
   WaitingError,
 } from "../common/errors";
 import type { Untyped } from "../common/payloads";
-import { OBJECT_PLACEHOLDER, wrapThrown } from "./errors";
+import { wrapThrown } from "./errors";
 
 export const REMOTE_METHODS = [
   "getChildrenValues",
@@ -71,8 +71,7 @@ export interface FromChild {
  * that.
  */
 export function toPlainError(thrown: unknown): PlainError {
-  // An object without a message is not described, because it can hold credentials.
-  const error = wrapThrown(thrown, () => OBJECT_PLACEHOLDER);
+  const error = wrapThrown(thrown);
   const fields: Record<string, unknown> = {};
   const source = typeof thrown === "object" && thrown !== null ? thrown : error;
   for (const name of Object.keys(source)) {

@@ -15,7 +15,7 @@ export const THROWN = {
   "rate limit as a string": RATE_LIMIT_MESSAGE,
   "rate limit as an object": { message: RATE_LIMIT_MESSAGE },
   "rate limit as an ordinary error": new Error(RATE_LIMIT_MESSAGE),
-  "object without a message": { code: 7 },
+  "object without a message": { code: 7, headers: { authorization: "Bearer secret" } },
   "unreadable object": {
     get message() {
       throw new Error("not readable");

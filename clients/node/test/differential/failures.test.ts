@@ -49,21 +49,17 @@ for (const [kind, work] of Object.entries(PROCESSORS)) {
       run(side, queueName, work, Object.keys(COMPARABLE)),
     );
   });
+
+  test(`an object that a processor ${kind} throws is not stored, because it can hold credentials`, async (t) => {
+    await compare(sides(t), async (side, queueName) => {
+      const [outcome] = await run(side, queueName, work, ["object without a message"]);
+      return outcome?.failedReason;
+    });
+  });
 }
 
-test("the layer describes a thrown object that has no readable message", async (t) => {
+test("a thrown object whose message cannot be read still fails its attempt", async (t) => {
   const [, layer] = sides(t);
-  const names = ["object without a message", "unreadable object"];
-  const outcomes = await run(layer, randomUUID(), processor, names);
-  assert.deepEqual(
-    outcomes.map(({ failedReason }) => failedReason),
-    ["{ code: 7 }", "{ message: [Getter] }"],
-  );
-});
-
-test("a processor file's thrown object is not stored, because it can hold credentials", async (t) => {
-  await compare(sides(t), async (side, queueName) => {
-    const [outcome] = await run(side, queueName, PROCESSORS.file, ["object without a message"]);
-    return outcome?.failedReason;
-  });
+  const [outcome] = await run(layer, randomUUID(), processor, ["unreadable object"]);
+  assert.equal(outcome?.failedReason, "[object Object]");
 });
