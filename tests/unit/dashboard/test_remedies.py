@@ -16,9 +16,9 @@ async def test_refused_retry_has_a_remedy_for_the_cli_the_sdks_and_the_dashboard
     async with testing.env(app):
         handle = await send.add("ada@example.com")
         await handle.result()
-        with pytest.raises(errors.JobStateConflict) as refusal:
+        with pytest.raises(errors.JobStateConflict) as caught:
             await handle.retry()
-    assert "to retry it anyway, use --force, or the option `force` in an SDK" in str(refusal.value)
-    on_page = remedies.with_buttons(refusal.value)
+    assert "to retry it anyway, use --force, or the option `force` in an SDK" in str(caught.value)
+    on_page = remedies.with_buttons(caught.value)
     assert "to retry it anyway, reload its own page and click “Retry”" in on_page
     assert "force" not in on_page
