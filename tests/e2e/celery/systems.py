@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from pathlib import Path
 from unittest import mock
@@ -40,6 +41,9 @@ def fetch(url, data=None):
             url, data, timeout=60
         ) as response:
             return response.read().decode()
+    except urllib.error.HTTPError as error:
+        error.close()
+        return None
     except OSError:
         return None
 
