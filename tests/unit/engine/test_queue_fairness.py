@@ -1,4 +1,4 @@
-"""A backlog in one of a worker's queues does not hold back the jobs in its other queues."""
+"""A worker's queues take turns, also if one of them has a backlog."""
 
 import random
 
@@ -83,7 +83,22 @@ async def test_claim_is_filled_from_the_next_queue(rig):
     assert await claim(rig, "bulk", "mail", max_jobs=2) == ["mail", "bulk"]
 
 
-async def test_separate_claims_give_one_queue_precedence(rig):
-    await rig.add(*backlog("urgent", 2), *backlog("bulk"))
-    served = [await claim(rig, "urgent") or await claim(rig, "bulk") for _ in range(3)]
-    assert served == [["urgent"], ["urgent"], ["bulk"]]
+async def test_claims_of_other_workers_count_as_turns(rig):
+    await rig.add(*backlog("mail"), *backlog("bulk", 2))
+    served = []
+    for _ in range(3):
+        await claim(rig, "mail")
+        served += await claim(rig, "mail", "bulk")
+    assert served == ["bulk", "bulk", "mail"]
+
+
+async def test_separate_claims_give_queues_precedence(rig):
+    await rig.add(*backlog("high", 2), *backlog("middle", 2), *backlog("low"))
+    served = []
+    for _ in range(5):
+        served += (
+            await claim(rig, "high")
+            or await claim(rig, "middle")
+            or await claim(rig, "high", "middle", "low")
+        )
+    assert served == ["high", "high", "middle", "middle", "low"]
