@@ -12,13 +12,14 @@ from contextlib import asynccontextmanager
 import pytest
 
 from anvilmq import Anvil
-from tests.e2e.cli.commands import Commands
+from tests.e2e.cli.commands import TIMEOUT_S, Commands
 from tests.e2e.disk.confinement import volume
 from tests.support.broker_process import BrokerProcess
 
 SECONDS = int(os.environ.get("ANVILMQ_TEST_LOAD_SECONDS", "1800"))
 MAX_RATE = float(os.environ.get("ANVILMQ_TEST_LOAD_RATE", "inf"))
 BACKUPS = 6
+BACKUP_TIMEOUT_S = 300
 BATCH = 500
 PAYLOAD_BYTES = 8_000
 
@@ -53,12 +54,14 @@ class Load:
         while not is_done():
             await self.run_batch()
 
+    def back_up(self):
+        arguments = ("admin", "backup", "--timeout", f"{BACKUP_TIMEOUT_S}s")
+        return self.commands.run(*arguments, timeout_s=BACKUP_TIMEOUT_S + TIMEOUT_S)
+
     async def run_with_backups(self, seconds):
         began = time.monotonic()
         for number in range(1, BACKUPS + 1):
-            backup = asyncio.create_task(
-                asyncio.to_thread(self.commands.run, "admin", "backup", "--timeout", "5m")
-            )
+            backup = asyncio.create_task(asyncio.to_thread(self.back_up))
             await self.run_until(backup.done)
             assert backup.result().code == 0, backup.result().err
             # The broker removes only scheduled backups, so keep the last two here.
