@@ -68,7 +68,7 @@ ESSENTIAL = {
     ],
     "worker": [*WORKER_SESSION, "anvilmq-outbox"],
     "relay": ["anvilmq-outbox"],
-    "dashboard": ["Server.serve", "_run.<locals>.wait"],
+    "dashboard": ["Server.serve", "dashboard"],
 }
 """Patterns for the names of each program's tasks. CI ends the first one of each program."""
 INESSENTIAL = [
