@@ -56,7 +56,7 @@ _BY_NAME = {
     "proxy": "http://proxy.example.com:3128",
     "region": "eu-west-1",
     "schedule": "@daily",
-    "restoreFrom": "auto",
+    "restoreFrom": "never",
     "claimName": "anvilmq-backup-other",
     "url": "s3://backups/other",
     "key": "url",
@@ -75,6 +75,7 @@ _BY_NAME = {
     "spec": {"nodeSelector": {"pool": "retired"}},
 }
 _BY_PATH = {
+    "backup.restoreHold": False,
     "backup.s3.caSecretRef.name": "anvilmq-backup-ca",
     "storage.postgres.secretRef.name": "anvilmq-postgres-other",
     "storage.postgres.caSecretRef.name": "anvilmq-postgres-ca",

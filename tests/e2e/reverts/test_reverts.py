@@ -34,6 +34,8 @@ KINDS = (
 )
 COUNTERS = ("deployment.kubernetes.io/revision", "anvilmq.io/retried-at", runner_upgrade.CHANGES)
 """Annotations that record history."""
+KEPT = {"tls.autoCertificate": ["Secret/anvilmq-auto-tls"]}
+"""The CA is kept as long as the data, so that clients still trust it if TLS is enabled again."""
 ON_VOLUME = {"networkPolicy": {"enabled": True}, "dashboard": {"enabled": True}}
 ON_POSTGRES = {"storage": {"postgres": {"secretRef": {"name": "anvilmq-postgres"}}}}
 WORKERS = {"queues": ["reports"], "image": "registry.test/reports:1", "app": "shop:app"}
@@ -159,7 +161,7 @@ async def check_each(subject, schemas, base, reconcile):
             name for name in original | reverted if original.get(name) != reverted.get(name)
         ]:
             leftovers[path] = names
-    assert leftovers == {}
+    assert leftovers == {path: KEPT[path] for path in KEPT.keys() & schemas.keys()}
     assert without_effect == fields.WITHOUT_EFFECT[subject] & schemas.keys()
 
 
