@@ -466,3 +466,19 @@ async def test_job_defined_after_start_is_run(harness: WorkerHarness) -> None:
 
     await harness.add("a", name="late")
     assert harness.started == ["late"]
+
+
+@rule("1.3")
+@pytest.mark.parametrize(
+    ("pools", "expected"), [({}, ["a", "b"]), ({"mail": 1}, ["a", "b", "send"])]
+)
+async def test_a_pool_reserves_slots_that_slow_jobs_cannot_fill(harness, pools, expected):
+    @harness.app.job(queue="mail")
+    async def send(args: None) -> None:
+        harness.started.append("send")
+
+    harness.worker = harness.create_worker(queues=["images", "mail"], concurrency=2, pools=pools)
+    await harness.start_with_jobs("a", "b", "c")
+    await send.add(None)
+    await run_until_idle()
+    assert harness.started == expected
