@@ -6,6 +6,7 @@ import json
 import pytest
 
 from anvilmq.manifests import foreign_references, strings
+from tests.support.manifests import resource
 
 ARGO_VARIABLES = (
     """
@@ -50,15 +51,6 @@ def job_step(name, data=None, **fields):
     return {"name": name, "job": {"queue": "q", "name": name, "data": data}, **fields}
 
 
-def manifest(name, spec, kind="FlowTemplate"):
-    return {
-        "apiVersion": "anvilmq.io/v1alpha1",
-        "kind": kind,
-        "metadata": {"name": name},
-        "spec": spec,
-    }
-
-
 @pytest.fixture
 def lint(shell, tmp_path):
     """Return the warnings of the first of some valid templates, apart from those about unused
@@ -67,9 +59,9 @@ def lint(shell, tmp_path):
 
     def run(spec, *, is_rejected=False, **others):
         path = tmp_path / "templates.json"
-        path.write_text(
-            json.dumps([manifest(name, one) for name, one in {"first": spec, **others}.items()])
-        )
+        specs = {"first": spec, **others}
+        templates = [resource("FlowTemplate", name, **one) for name, one in specs.items()]
+        path.write_text(json.dumps(templates))
         report = json.loads(shell.run("flow", "template", "lint", str(path), "-o", "json").out)[
             "items"
         ][0]
@@ -144,7 +136,7 @@ def test_schedule_lint_finds_a_foreign_reference(shell, tmp_path):
     flow = {"templateRef": {"name": "import"}, "params": {"day": "{{workflow.scheduledTime}}"}}
     path = tmp_path / "nightly.json"
     path.write_text(
-        json.dumps(manifest("nightly", {"schedule": "0 2 * * *", "flow": flow}, "JobScheduler"))
+        json.dumps(resource("JobScheduler", "nightly", schedule="0 2 * * *", flow=flow))
     )
     assert (
         "spec.flow.params.day: {{workflow.scheduledTime}} stays as text"

@@ -26,6 +26,7 @@ from tests.support.broker_process import free_ports
 from tests.support.dashboard_site import api_client
 from tests.support.sample_shop import spec
 from tests.support.waiting import until
+from tests.unit.dashboard import forms
 
 GUIDE = Path(__file__).parents[3] / "docs/howto/http.md"
 ADD = "queues/mail/jobs/send"
@@ -53,14 +54,7 @@ async def jobs(site):
 
 async def settle(site, queue, outcome="COMPLETE", **fields):
     [job] = await site.claim(queue)
-    settlement = {
-        "job_id": job.job_id,
-        "lease_token": job.lease_token,
-        "outcome": f"SETTLE_OUTCOME_{outcome}",
-    }
-    await site.admin.settle_jobs(
-        worker_service_pb2.SettleJobsRequest(settlements=[settlement | fields])
-    )
+    await forms.settle(site, job, outcome, **fields)
     return job
 
 

@@ -14,14 +14,10 @@ import pytest
 from anvilmq_broker.domain.schedules import cron, localtime, schedule
 from tests.support.rules import rule
 from tests.unit.domain.schedule_oracle import ZONES
+from tests.unit.domain.scheduler_builders import at
 
 DAY_MS = 86_400_000
 YEAR_9999_MS = 253_402_300_799_999
-
-
-def at(text: str) -> int:
-    """Convert an ISO time to Unix milliseconds."""
-    return int(datetime.fromisoformat(text).timestamp() * 1000)
 
 
 @rule("6.5")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,13 +10,9 @@ from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import describe, schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
+from tests.unit.domain.scheduler_builders import at
 
 BERLIN = "Europe/Berlin"
-
-
-def at(text: str) -> int:
-    """Convert an ISO time to Unix milliseconds."""
-    return int(datetime.fromisoformat(text).timestamp() * 1000)
 
 
 def local_times(spec: SchedulerSpec, after: str, count: int = 5) -> list[str]:

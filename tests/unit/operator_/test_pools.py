@@ -11,6 +11,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.context import DEMAND, RESYNC
 from anvilmq_proto.v1 import job_service_pb2, queue_service_pb2, scheduler_service_pb2, types_pb2
 from tests.unit.operator_.harness import NAMESPACE, make_scheduler, running
+from tests.unit.operator_.replicas import roll_out as set_rollout_status
 
 POOL, NAME = "WorkerPool", "anvilmq-pool-reports"
 APP = {"image": "registry.test/reports:1", "app": "shop:app"}
@@ -61,9 +62,7 @@ async def pause(harness, queue="reports"):
 
 
 async def roll_out(harness, **counts):
-    live = harness.api.get("Deployment", NAME)
-    status = dict.fromkeys(("replicas", "updatedReplicas", "readyReplicas"), replicas(harness))
-    live["status"] = status | {"observedGeneration": live["metadata"]["generation"], **counts}
+    set_rollout_status(harness, NAME, **counts)
     await harness.converge("Deployment", NAME)
 
 

@@ -23,8 +23,7 @@ async def apply(harness, **spec):
 
 async def resync(harness):
     harness.api.forget()
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle(within_s=2)
+    await runs.resync(harness)
     return harness.status(*NIGHTLY)
 
 
