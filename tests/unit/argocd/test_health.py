@@ -13,6 +13,14 @@ from tests.unit.argocd.health_checks import DIRECTORY, health
 KINDS: Final = sorted(path.name for path in DIRECTORY.iterdir())
 
 
+def observed(conditions: list[dict[str, str]]) -> dict[str, Any]:
+    """Return a resource whose status describes its current generation."""
+    return {
+        "metadata": {"generation": 1},
+        "status": {"observedGeneration": 1, "conditions": conditions},
+    }
+
+
 def cases() -> list[Any]:
     """Load the kind, expected health and input path of every case in the health_test.yaml files."""
     result = []
@@ -67,11 +75,7 @@ CONDITIONS: Final = {
 @pytest.mark.parametrize(("kind", "type_", "status"), CONDITIONS)
 def test_each_condition_maps_to_a_health_status(kind: str, type_: str, status: str) -> None:
     condition = {"type": type_, "status": status, "reason": "Any", "message": "why"}
-    resource = {
-        "metadata": {"generation": 1},
-        "status": {"observedGeneration": 1, "conditions": [condition]},
-    }
-    assert health(kind, resource)["status"] == CONDITIONS[kind, type_, status]
+    assert health(kind, observed([condition]))["status"] == CONDITIONS[kind, type_, status]
 
 
 @pytest.mark.parametrize(
@@ -89,11 +93,7 @@ def test_ready_broker_is_not_healthy_until_its_change_completes(
         {"type": "Ready", "status": "True"},
         {"type": "Reconciling", "status": status, "reason": reason},
     ]
-    resource = {
-        "metadata": {"generation": 1},
-        "status": {"observedGeneration": 1, "conditions": conditions},
-    }
-    assert health("Broker", resource)["status"] == expected
+    assert health("Broker", observed(conditions))["status"] == expected
 
 
 def test_the_kinds_with_a_ready_condition_share_one_script() -> None:
@@ -107,11 +107,7 @@ def test_resource_that_the_operator_cannot_apply_is_not_healthy(other: str) -> N
         {"type": other, "status": "True"},
         {"type": "Reconciling", "status": "True", "reason": "Retrying"},
     ]
-    resource = {
-        "metadata": {"generation": 1},
-        "status": {"observedGeneration": 1, "conditions": conditions},
-    }
-    assert health("Broker", resource)["status"] == "Progressing"
+    assert health("Broker", observed(conditions))["status"] == "Progressing"
 
 
 def test_scheduler_whose_runs_fail_is_healthy_and_shows_the_problem() -> None:

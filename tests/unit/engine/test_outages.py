@@ -25,6 +25,13 @@ async def start_job(rig, timeout_ms=6_000, **policy):
     return worker, ref
 
 
+def start_job_in_loop(harness, timeout_ms):
+    harness.worker(1)
+    policy = bundles.policy(attempt_timeout_ms=timeout_ms, max_attempts=1)
+    harness.send(AddJobs([bundles.new_job(policy=policy)]), 1)
+    harness.engine.step()
+
+
 def restart(store, after_ms):
     rig = Rig(store)
     rig.clock.set_wall(START_MS + after_ms)
@@ -81,12 +88,7 @@ async def test_result_is_accepted_when_the_connection_was_lost_just_before_the_t
 @pytest.mark.parametrize("during", ["the wait for requests", "a batch"])
 def test_timeout_does_not_fire_right_after_a_freeze(during):
     harness = LoopHarness()
-    harness.worker(1)
-    harness.send(
-        AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]),
-        1,
-    )
-    harness.engine.step()
+    start_job_in_loop(harness, timeout_ms=6_000)
     harness.clock.advance(5_999)
     if during == "a batch":
         harness.engine.confirm_leadership = lambda: harness.clock.advance(60_000)
@@ -103,12 +105,7 @@ def test_timeout_does_not_fire_right_after_a_freeze(during):
 @rule("1.5")
 def test_freeze_that_ends_just_after_a_timeout_is_noticed():
     harness = LoopHarness()
-    harness.worker(1)
-    harness.send(
-        AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]),
-        1,
-    )
-    harness.engine.step()
+    start_job_in_loop(harness, timeout_ms=6_000)
     harness.hub.overslept_ms = 1_000
     harness.engine.step(1_000)
     harness.hub.overslept_ms = 5_100
@@ -138,12 +135,7 @@ async def test_attempt_that_never_reports_still_times_out_after_a_restart(renews
 def test_timeout_waits_for_a_frozen_gateway_for_a_limited_time(responds_after_ms, expires_after_ms):
     harness = LoopHarness()
     harness.engine.memory.probes = GatewayProbes(harness.hub)
-    harness.worker(1)
-    harness.send(
-        AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]),
-        1,
-    )
-    harness.engine.step()
+    start_job_in_loop(harness, timeout_ms=6_000)
     harness.clock.advance(6_000)
     for elapsed_ms in range(0, expires_after_ms + 1, 1_000):
         assert harness.store.counts() == {(bundles.QUEUE, State.ACTIVE): 1}
