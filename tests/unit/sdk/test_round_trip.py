@@ -267,7 +267,8 @@ class RatioFields(TypedDict):
 
 
 class RatioStruct(msgspec.Struct):
-    value: Real | None = None
+    # Older versions of msgspec evaluate an unquoted annotation when they create the class.
+    value: "Real | None" = None  # noqa: UP037
 
 
 @dataclass
