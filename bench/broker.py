@@ -15,7 +15,7 @@ from tests.support.broker_process import BrokerProcess
 
 def add_baseline_argument(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--baseline", metavar="PYTHON", help="an interpreter with AnvilMQ 0.3 or newer installed"
+        "--baseline", metavar="PYTHON", help="an interpreter with the previous release installed"
     )
 
 

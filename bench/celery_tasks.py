@@ -111,18 +111,8 @@ def _start(stack: ExitStack, system: str, options: argparse.Namespace) -> str:
 def _measure(
     system: str, url: str, directory: Path, options: argparse.Namespace
 ) -> dict[str, float]:
-    command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "--without-mingle"]
-    if system == "baseline":
-        # Version 0.3 supports only this command.
-        command = [
-            options.baseline,
-            "-c",
-            "from anvilmq_cli.main import main; main()",
-            "worker",
-            "celery",
-            "-A",
-            "shop",
-        ]
+    python = options.baseline if system == "baseline" else sys.executable
+    command = [python, "-m", "celery", "-A", "shop", "worker", "--without-mingle"]
     command.append(f"--concurrency={options.concurrency}")
     (directory / "shop.py").write_text(_APP)
     variables = {
