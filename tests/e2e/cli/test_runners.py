@@ -29,7 +29,7 @@ echo) cat ;;
 details) echo "$ANVILMQ_JOB_ID $ANVILMQ_JOB_ATTEMPT/$ANVILMQ_JOB_MAX_ATTEMPTS $ANVILMQ_JOB_GROUP_ID token=$ANVILMQ_TOKEN" ;;
 exit) echo first >&2; printf 'attempt %s' $ANVILMQ_JOB_ATTEMPT >&2; exit $(cat) ;;
 flood) head -c 50000000 /dev/zero; head -c 50000000 /dev/zero >&2; echo >&2; seq 100000 >&2 ;;
-shortened) output=$(seq 100000 && exit $(cat)) && printf %.200000s "$output" ;;
+shortened) output=$(head -c 300000 /dev/zero | tr '\0' '\033' && exit $(cat)) && printf %.40000s "$output" ;;
 orphan) sleep 600 & echo $! ;;
 stubborn) trap '' TERM; sleep 600 & echo $! >&2; wait ;;
 esac
@@ -183,9 +183,9 @@ def test_huge_output_completes_the_job_but_fails_its_reader(app, queue, name):
 
 
 def test_command_that_shortens_its_own_output_has_a_result(app):
+    """The character that starts a colour code takes six bytes in JSON, which is the worst case."""
     result = app.ref("exec", "shortened").add_sync(0).result_sync(timeout=WAIT)
-    assert result.startswith("1\n2\n3\n")
-    assert len(result) == 200_000
+    assert result == "\x1b" * 40_000
 
 
 def test_command_that_shortens_its_own_output_runs_to_its_end_and_keeps_its_exit_code(app):
