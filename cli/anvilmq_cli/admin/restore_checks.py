@@ -137,7 +137,7 @@ async def _check_suspensions(
         yield Finding(
             ENDED_SUSPENSIONS,
             "warning",
-            "the last tick of these schedulers before the backup fell in a suspension, "
+            "these schedulers were suspended at their last tick before the backup, "
             f"but they will now fire: {', '.join(names)}",
             "If they must stay suspended, set spec.suspend in their resources before you resume.",
         )

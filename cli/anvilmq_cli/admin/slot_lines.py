@@ -63,7 +63,7 @@ class SlotLines:
             # `runs.waiting` can be too low.
             count = "1 run is" if runs.waiting == 1 else f"{runs.waiting:,} runs are"
             yield Problem(
-                f"{template}: at least {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",
+                f"{template}: at least {count} waiting for a concurrency slot, the oldest for {time_text.short(waited_ms)}",
                 f"Raise concurrency.limit, or run `anvilmq job why {oldest.job_id}` to find the holder.",
             )
         cycle = await self._find_cycle(oldest)

@@ -111,7 +111,7 @@ class ResultBuffer:
         """Return the output unchanged if it is JSON, as text if it is not, or None if it is
         empty. Output that does not fit makes the result unavailable.
         """
-        too_large = f"the output exceeds {MAX_RESULT_BYTES >> 10} KiB; {STORE_ELSEWHERE}"
+        too_large = f"the output exceeds {MAX_RESULT_BYTES >> 10} KiB as JSON; {STORE_ELSEWHERE}"
         if self.is_truncated:
             return unavailable(job, too_large)
         if not self.data.strip():

@@ -163,7 +163,7 @@ async def test_run_and_its_plan_warn_about_files_clean_up_and_unknown_times(site
     await sign_in(page, HOURLY)
     await show_plan(page)
     await shows(page, "dialog", "Nothing is known about 2030-12-24 00:00 to 2030-12-24 08:00")
-    await shows(page, "dialog", "may have undone")
+    await shows(page, "dialog", "if the clean-up removed that work")
     await shows(page, "dialog", "Its files expire")
     await press(page, "Start new runs")
     await shows(page, "dialog", "Completed steps run again.")

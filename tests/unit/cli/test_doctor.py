@@ -345,7 +345,7 @@ def test_hold_shows_a_suspension_that_has_ended_since_the_restore(held):
     assert "suspension" not in Shell(held).run("admin resume --dry-run").err
     held.call("SetSchedulerSuspended", name="harm", suspended=False)
     text = Shell(held).run("admin resume --dry-run").err
-    assert "fell in a suspension, but they will now fire: harm." in text
+    assert "suspended at their last tick before the backup, but they will now fire: harm." in text
     assert Shell(held).run("admin resume", stdin="n\n", tty=True).code == 1
 
 

@@ -205,7 +205,7 @@ def test_doctor_names_a_long_line(shell, monkeypatch):
     assert slot_findings(shell) == []
     shell.run("flow run migrate")
     (finding,) = slot_findings(shell)
-    assert finding.startswith("migrate: at least 2 runs are waiting for a slot")
+    assert finding.startswith("migrate: at least 2 runs are waiting for a concurrency slot")
 
 
 def test_doctor_does_not_give_a_truncated_count_of_pinned_runs_as_exact(shell, monkeypatch):
@@ -216,7 +216,7 @@ def test_doctor_does_not_give_a_truncated_count_of_pinned_runs_as_exact(shell, m
     for _ in range(5):
         shell.run("flow run migrate")
     (finding,) = slot_findings(shell)
-    assert finding.startswith("migrate: at least 2 runs are waiting for a slot")
+    assert finding.startswith("migrate: at least 2 runs are waiting for a concurrency slot")
 
 
 def test_doctor_names_two_runs_that_wait_for_each_other(shell, broker):

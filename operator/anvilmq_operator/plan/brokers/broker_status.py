@@ -27,8 +27,8 @@ PROVISIONING_MS: Final = 30_000
 """A new Broker reports Provisioning for this long before it reports PodNotReady."""
 _MAX_ERROR_LENGTH: Final = 2_048
 _HOLD_MESSAGE: Final = (
-    f"{blockers.RESTORE_HELD}; schedules then catch up on their ticks since the restore, even those "
-    "of a suspension that ends before the restored broker has received it"
+    f"{blockers.RESTORE_HELD}; schedules then catch up on their ticks since the restore, and a "
+    "suspension prevents that only if it has reached the restored broker"
 )
 _NO_RESOURCES_MESSAGE: Final = (
     "no resource uses this default Broker any more; if no application connects to it either, "

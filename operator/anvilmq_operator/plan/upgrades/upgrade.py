@@ -365,7 +365,7 @@ def _failure(member: Member, policy: Policy, changes: str) -> str:
     if member.has_new_volume and not (member.turn and member.turn.defaults):
         # A start on an empty volume does not show that the image can open the old data.
         return f"the broker has not shown that {policy.image} can open its data, because its volume was replaced or restored"
-    return f"the broker did not become ready with {changes} during its turn"
+    return f"the broker did not become ready with {changes} during its rollout"
 
 
 def _describe(marks: Collection[str]) -> str:

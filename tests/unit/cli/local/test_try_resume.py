@@ -49,7 +49,7 @@ def test_only_the_edited_step_and_the_later_ones_run(run, server, tmp_path, poli
     assert err.startswith("resuming after a, b\n")
     assert re.search(r"(?m)^a +completed .* not repeated$", err)
     [warning] = [line for line in err.splitlines() if "warning" in line]
-    assert "keeps the work of 'a', 'b', which `finally`" in warning
+    assert "skips 'a', 'b', which completed before `finally`" in warning
     assert saved(tmp_path) == []
 
 

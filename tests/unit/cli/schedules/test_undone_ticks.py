@@ -91,7 +91,7 @@ def test_plan_states_a_doubt_about_several_retries_once(shell, broker):
             settle(broker.claim())
     plan = shell.run("schedule repair digest --from today --dry-run")
     assert "finally" not in plan.out
-    assert plan.err.count("which `finally` ('notify') may have undone") == 1
+    assert plan.err.count("which completed before `finally` ('notify') ran") == 1
     assert "warning: for 3 ticks from 2030-03-17T" in plan.err
     restart = shell.run("schedule repair digest --from today --dry-run --from-start")
     assert restart.out.count("these completed steps would run again") == 3

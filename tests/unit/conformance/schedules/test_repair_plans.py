@@ -201,7 +201,7 @@ def test_plan_warns_if_steps_resume_after_clean_up(nightly, store, settlements, 
     [planned] = nightly.plan().ticks
     assert planned.action is Action.RETRY
     assert (
-        "work of 'stage', which `finally` ('truncate') may have undone" in planned.reason
+        "skips 'stage', which completed before `finally` ('truncate') ran" in planned.reason
     ) == warns
 
 

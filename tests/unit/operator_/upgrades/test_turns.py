@@ -136,7 +136,7 @@ async def test_failure_causes_one_notice(fleet):
     )["text"]
     assert text.endswith(
         "Broker `default` has failed its upgrade (UpgradeFailed). "
-        f"The broker did not become ready with {BAD} during its turn, so no other broker is upgraded. "
+        f"The broker did not become ready with {BAD} during its rollout, so no other broker is upgraded. "
         "Run `kubectl describe brokers.anvilmq.io default -n alpha`."
     )
     assert (

@@ -30,9 +30,9 @@ def warnings(graph: GraphIndex, changes: Changes) -> list[str]:
     if not kept:
         return []
     warning = (
-        f"the retry keeps the work of {_names(graph, kept)}, which `finally` "
-        f"({_names(graph, cleanups)}) may have undone; "
-        "if clean-up removed that work, run every step again"
+        f"the retry skips {_names(graph, kept)}, which completed before `finally` "
+        f"({_names(graph, cleanups)}) ran; "
+        "if the clean-up removed that work, run every step again"
     )
     return [warning]
 
