@@ -71,7 +71,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> list[report.Result]:
     publish.check_library(options)
-    results, lines = [], ["", f"These are {options.runs} turns with RabbitMQ {rabbitmq.VERSION}."]
+    results, lines = [], ["", f"These are {options.runs} runs with RabbitMQ {rabbitmq.VERSION}."]
     for is_slow, disk in slow_disk.DISKS.items():
         with slow_disk.simulated(is_slow):
             cases = _compare(options)

@@ -100,7 +100,7 @@ def _page(results: _Results, facts: dict[str, str], runs: int) -> Iterator[str]:
     versions = install.versions("bullmq", "groupmq")
     yield from (
         "",
-        f"These are {runs} alternating turns of AnvilMQ {facts['anvilmq']} with the image's libSQL library, on Python",
+        f"These are {runs} alternating runs of AnvilMQ {facts['anvilmq']} with the image's libSQL library, on Python",
         f"{facts['python'].split()[0]}. The machine has {facts['cores']} cores ({facts['processor']}) and",
         f"{facts['file system']}, where a flush takes {facts['flush']} ms. The other versions are {versions}.",
     )
