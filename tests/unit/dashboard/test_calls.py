@@ -1,5 +1,7 @@
 """The number of calls that a page makes, and what it shows if the broker lacks the newest ones."""
 
+from datetime import UTC, datetime, timedelta
+
 import pytest
 
 from anvilmq import errors
@@ -11,6 +13,9 @@ from tests.support.dashboard_site import text_of
 from tests.support.sample_shop import spec
 
 HOUR_MS = 3_600_000
+# The broker counts ticks for only 400 days, so the failed ones are from the latest New Year's Day.
+YEAR = (datetime.now(UTC) - timedelta(days=1)).year
+TICK_AT_MS = int(datetime.fromisoformat(f"{YEAR}-01-01T02:00+01:00").timestamp()) * 1000
 
 
 @pytest.fixture
@@ -25,7 +30,7 @@ async def troubled(site):
     await site.work("manual", error="Refused: try later")
     for name in ("mail-digest", "sync"):
         await site.schedule(name, name, "0 2 1 1 *")
-        request = scheduler_api.TriggerSchedulerRequest(name=name, tick_at_ms=1_767_229_200_000)
+        request = scheduler_api.TriggerSchedulerRequest(name=name, tick_at_ms=TICK_AT_MS)
         await site.admin.trigger_scheduler(request)
         await site.work(name, error="Refused: try later")
     jobs = [spec(f"tenant-{number}", delay_ms=HOUR_MS) for number in range(994)]
@@ -61,7 +66,7 @@ async def test_schedulers_page_makes_two_calls(troubled, monkeypatch):
     page = await troubled.http.get("/schedulers")
     assert len(requests) == 2
     assert text_of(page).count("At 02:00, on day 1 of January") == 3
-    assert page.text.count('title="2026-01-01 02:00: failed"') == 2
+    assert page.text.count(f'title="{YEAR}-01-01 02:00: failed"') == 2
     assert page.text.count('title="Failed, added') == 1
 
 
