@@ -14,10 +14,18 @@ from tests.unit.repository.tree import ROOT
 from tools import thorough
 
 INTERRUPTED_PARTS = """
+import subprocess
 import sys
 from pathlib import Path
 from tools.thorough import Part, run_parts
 
+class Popen(subprocess.Popen):
+    def wait(self, timeout=None):
+        if slow in self.args:
+            Path(sys.argv[1], "waiting").touch()
+        return super().wait(timeout)
+
+subprocess.Popen = Popen
 slow = f"trap 'sleep 0.5; touch {sys.argv[1]}/cleaned; exit 1' INT; touch {sys.argv[1]}/started; while :; do sleep 0.1; done"
 parts = {"first": Part("", ["false"]), "slow": Part("", [slow, "echo too far"]), "last": Part("", ["echo too far"])}
 sys.exit(0 if run_parts(parts, Path(sys.argv[1]), Path(sys.argv[1], "results.json")) else 1)
@@ -158,6 +166,8 @@ def test_ctrl_c_lets_the_command_clean_up_and_keeps_earlier_results(tmp_path):
     ) as run:
         try:
             wait_until((tmp_path / "started").exists)
+            # On a busy machine, the command can start before the tool has begun to wait for it.
+            wait_until((tmp_path / "waiting").exists)
         finally:
             os.killpg(run.pid, signal.SIGINT)
         assert run.wait() == 1
