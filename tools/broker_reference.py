@@ -49,7 +49,7 @@ equally between the gateways, which together get at most three quarters of the l
 affect neither default.
 
 The operator gives a Broker one gateway while it has the default resources, so that it fits its memory request. To get more gateways, set `spec.resources`, or set `ANVILMQ_GATEWAYS` in `spec.env`. Each needs about
-35 MiB when idle. `anvilmq doctor` warns if the gateway that it reaches has used 80% of a core for a minute of the last hour.
+35 MiB when idle, measured as the growth of the broker's proportional set size for each added gateway. `anvilmq doctor` warns if the gateway that it reaches has used 80% of a core for a minute of the last hour.
 """
 OPERATOR_SETTINGS: Final = """
 ## Operator
