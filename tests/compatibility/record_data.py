@@ -2,7 +2,7 @@
 serves from each.
 
 Run this once per released schema, in a checkout of the release: python -m
-tests.compatibility.record_data schema-41
+tests.compatibility.record_data schema-49
 """
 
 import asyncio
@@ -18,7 +18,13 @@ from unittest import mock
 
 from google.protobuf import json_format
 
-from tests.compatibility import pod_template, stored_app, stored_results, stored_schedules
+from tests.compatibility import (
+    pod_template,
+    stored_app,
+    stored_queues,
+    stored_results,
+    stored_schedules,
+)
 from tests.compatibility.broker import (
     BASELINE,
     HOUR_MS,
@@ -625,6 +631,7 @@ def write(directory, **settings):
         write_repair(client)
         stored_schedules.write_after_outage(client)
         stored_results.write(client)
+        stored_queues.write(client)
         write_application_jobs(client)
     return active
 

@@ -1,4 +1,4 @@
-"""Writes the state of schedules, retries and FlowRuns that schemas 38 and 41 store.
+"""Writes the state of schedules, retries and FlowRuns that schemas 38 and later store.
 
 Each scheduler has a queue of the same name, and no further tick for months.
 """
@@ -72,6 +72,7 @@ def write_after_outage(client):
     _write_kept_run_records(client)
     _write_calendar(client)
     _write_other_inputs(client)
+    _write_period(client)
     _wait_for_skipped_tick(client)
     client.call("System/ClaimDatabase", broker_uid="first-broker")
     assert not client.call("Job/AddJob", job=_job("kept", custom_id="invoice-7"))["existing"]
@@ -238,6 +239,20 @@ def _write_other_inputs(client):
     _schedule(client, "inputs", "0 0 1 1 *")
     _fail_ticks(client, "inputs", JANUARY_MS[:1])
     client.call("Scheduler/TriggerScheduler", name="inputs", data_json='{"region":"us"}')
+
+
+def _write_period(client):
+    """Finish the first step of a backfill whose second step uses the date of the previous tick."""
+    report = _job("period", data=encode("$(run.previousDate)"))
+    steps = [
+        {"name": "load", "job": _job("period")},
+        {"name": "report", "job": report, "depends_on": ["load"]},
+    ]
+    template = {"name": "period", "root": {"graph": {"steps": steps}}}
+    client.call("FlowTemplate/UpsertFlowTemplate", template=template)
+    _schedule(client, "period", "0 0 1,3 1 *", flow={"template": "period"})
+    client.call("Scheduler/TriggerScheduler", name="period", tick_at_ms=JANUARY_MS[2])
+    client.settle(client.claim("period")[0])
 
 
 def _wait_for_skipped_tick(client):
