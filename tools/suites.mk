@@ -32,7 +32,7 @@ e2e-behaviour: $(STAMP) ## Run the previous release's examples with its clients 
 	@$(PYTEST) $(call tests_in,tests/e2e/behaviour) $(ARGS)
 
 # The sample opens and finishes each release's data, and checks the individual features only in the latest.
-DATA_SAMPLE := -k "schema-41 or recorded_responses or unfinished_work"
+DATA_SAMPLE := -k "schema-49 or recorded_responses or unfinished_work"
 e2e-data: $(STAMP) ## Open the data and the backups of each release, and finish their work
 	@$(PYTEST) $(call tests_in,$(RELEASED_DATA_TESTS)) $(call unless_thorough,$(DATA_SAMPLE)) $(ARGS)
 
@@ -60,7 +60,7 @@ e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (need
 
 # `make thorough PART=postgres` runs all of these tests. The sample opens each release's data, and finishes the latest's. Of the
 # conformance tests, it keeps those that cross subjects, such as the models and the calls of a broker.
-POSTGRES_SAMPLE := -k "not test_data.py or (not backup and (recorded_responses or (schema-41 and unfinished_work)))" \
+POSTGRES_SAMPLE := -k "not test_data.py or (not backup and (recorded_responses or (schema-49 and unfinished_work)))" \
 	$(addprefix --ignore=tests/unit/conformance/,flows groups jobs queues schedules test_long_life.py)
 e2e-postgres: $(STAMP) ## Test the store on PostgreSQL 18, and migration between stores
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres

@@ -22,7 +22,7 @@ export VIRTUAL_ENV=$PWD/build/lowest
 pages="first-job or back-up or middleware or outbox or secure or test-your or web-servers"
 
 # `make e2e-data` opens the data of every release, so only the latest is opened here.
-latest_data="not test_data.py or schema-41"
+latest_data="not test_data.py or schema-49"
 
 # The ignored tests run the code of earlier releases, which needs a newer protobuf.
 "$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 --dist=worksteal -W ignore::DeprecationWarning \

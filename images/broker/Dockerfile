@@ -33,4 +33,4 @@ COPY --from=build --chown=65532:0 /rootfs/ /
 COPY --from=build /opt/anvilmq /opt/anvilmq
 COPY --from=build /opt/package /opt/anvilmq
 USER 65532:65532
-LABEL org.opencontainers.image.title="AnvilMQ" org.opencontainers.image.version="0.11.0"
+LABEL org.opencontainers.image.title="AnvilMQ" org.opencontainers.image.version="0.12.0"

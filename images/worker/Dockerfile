@@ -24,4 +24,4 @@ ENTRYPOINT ["anvilmq"]
 COPY --from=build --chown=65532:65532 /opt/anvilmq /opt/anvilmq
 COPY --from=build --chown=65532:65532 /opt/package /opt/anvilmq
 USER 65532:65532
-LABEL org.opencontainers.image.title="AnvilMQ" org.opencontainers.image.version="0.11.0"
+LABEL org.opencontainers.image.title="AnvilMQ" org.opencontainers.image.version="0.12.0"

@@ -79,7 +79,6 @@ class BulkActions:
             RetryJobsRequest(
                 filter=job_filter(self.name, options),
                 reset_attempts=reset_attempts,
-                skip_compensated=skip_compensated,
                 include_compensated=not skip_compensated,
             ),
             options,
@@ -110,7 +109,6 @@ class BulkActions:
         request = RedriveJobsRequest(
             filter=job_filter(self.name, options),
             failed_in=failed_in,
-            skip_compensated=skip_compensated,
             include_compensated=not skip_compensated,
         )
         return await self._run_action(request, options)

@@ -8,8 +8,8 @@ from tests.support import git_history
 from tests.support.broker_process import BrokerProcess
 
 PACKAGES = ("broker", "cli", "common", "dashboard", "proto", "sdk")
-UNSUPPORTED_RELEASE = "a6e2566c"
-"""Version 0.9.0."""
+UNSUPPORTED_RELEASE = "bb9142bb"
+"""Version 0.10.0."""
 
 
 def extract(commit, directory):

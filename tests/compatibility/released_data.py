@@ -43,6 +43,7 @@ def stored(request, tmp_path):
 
     def opened_with(**settings):
         return SimpleNamespace(
+            schema=int(name.split("-")[1]),
             transcript=transcript,
             location=settings.get("ANVILMQ_POSTGRES_URL", tmp_path / "data"),
             running=functools.partial(running, tmp_path, **settings),
@@ -139,12 +140,13 @@ def with_earlier_update_policy(message):
     return message
 
 
-def check_responses(client, transcript):
+def check_responses(client, stored):
     served_queues = [job["queue"] for job in client.jobs() if job["state"] == "JOB_STATE_ACTIVE"]
-    for method, request, recorded in transcript:
-        expected = without_links_to_ticks(with_known_workers(recorded, served_queues))
-        expected = with_larger_default_count(expected)
-        if method.startswith("FlowTemplate/"):
+    for method, request, recorded in stored.transcript:
+        expected = with_known_workers(recorded, served_queues)
+        if stored.schema < 49:
+            expected = with_larger_default_count(without_links_to_ticks(expected))
+        if stored.schema < 49 and method.startswith("FlowTemplate/"):
             request = with_earlier_update_policy(request)
             expected = with_earlier_update_policy(expected)
         response = client.call(method, **request)

@@ -21,6 +21,7 @@ from tests.compatibility import (
     pod_template,
     released_data,
     stored_app,
+    stored_queues,
     stored_results,
 )
 from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode
@@ -41,7 +42,8 @@ from tests.support.waiting import wait_until
 stored = released_data.stored
 
 SUFFIX = "-postgres" if SELECTED == ["postgres"] else ""
-SINCE_SCHEMA_41 = [f"schema-41{SUFFIX}"]
+SINCE_SCHEMA_49 = [f"schema-49{SUFFIX}"]
+SINCE_SCHEMA_41 = [f"schema-41{SUFFIX}", *SINCE_SCHEMA_49]
 SINCE_SCHEMA_38 = [f"schema-38{SUFFIX}", *SINCE_SCHEMA_41]
 SINCE_SCHEMA_32 = [f"schema-32{SUFFIX}", *SINCE_SCHEMA_38]
 SINCE_SCHEMA_29 = [f"schema-29{SUFFIX}", *SINCE_SCHEMA_32]
@@ -52,7 +54,7 @@ SINCE_SCHEMA_20 = [f"schema-20{SUFFIX}", *SINCE_SCHEMA_22]
 SINCE_SCHEMA_15 = [f"schema-15{SUFFIX}", *SINCE_SCHEMA_20]
 SINCE_SCHEMA_7 = [f"schema-7{SUFFIX}", *SINCE_SCHEMA_15]
 STORES = SINCE_SCHEMA_7 if SUFFIX else ["schema-1", *SINCE_SCHEMA_7]
-BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27, 29, 32, 38, 41)]
+BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27, 29, 32, 38, 41, 49)]
 
 
 @pytest.fixture
@@ -67,7 +69,7 @@ def test_reads_and_repeated_writes_return_the_recorded_responses(stored):
     with stored.running(RECORDED_AT_MS) as client:
         # A restore ends leases.
         assert len({job["state"] for job in client.jobs()} | {"JOB_STATE_ACTIVE"}) == 7
-        released_data.check_responses(client, stored.transcript)
+        released_data.check_responses(client, stored)
 
 
 @pytest.mark.parametrize("stored", [f"schema-15{SUFFIX}"], indirect=True)
@@ -75,7 +77,7 @@ def test_upgrade_that_is_killed_halfway_completes_and_returns_the_recorded_respo
     command = [sys.executable, killed_upgrade.__file__, stored.location]
     assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
     with stored.running(RECORDED_AT_MS) as client:
-        released_data.check_responses(client, stored.transcript)
+        released_data.check_responses(client, stored)
         released_data.check_redrive(client)
 
 
@@ -435,8 +437,42 @@ def test_database_remembers_its_broker(client):
     assert client.call("System/ClaimDatabase", broker_uid="second-broker")["changed"]
 
 
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_49, indirect=True)
+def test_run_keeps_the_date_of_its_previous_tick(client):
+    assert [delivery["data"] for delivery in drain(client, "period")] == [encode("2026-01-01")]
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_49, indirect=True)
+def test_failed_jobs_keep_their_custom_ids_logs_and_steps(client):
+    for name in ("default-time", "own-time"):
+        added = client.call("Job/AddJob", job={"queue": "failures", "name": "n", "custom_id": name})
+        assert added["existing"]
+        lines = client.call("Job/ListJobLogs", job_id=added["job_id"])["lines"]
+        assert [line["line"] for line in lines] == ["charged"]
+        client.call("Job/RetryJob", job_id=added["job_id"])
+        [delivery] = drain(client, "failures")
+        assert [step["value"] for step in delivery["checkpoints"]] == [encode("receipt")]
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_49, indirect=True)
+def test_obliterated_queue_can_be_used_again(client):
+    job = {"queue": "obliterated", "name": "new", "custom_id": "c1"}
+    assert not client.call("Job/AddJob", job=job)["existing"]
+    assert [delivery["name"] for delivery in drain(client, "obliterated")] == ["new"]
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_49, indirect=True)
+def test_new_resource_replaces_the_settings_of_a_deleted_one(client):
+    assert client.call("Queue/GetQueue", queue="released")["queue"]["config"]["max_active"] == 1
+    owner = stored_queues.OWNER | {"uid": "second"}
+    applied = client.call(
+        "Queue/ApplyQueue", queue="released", config={"max_active": 2}, owner=owner
+    )
+    assert applied["queue"]["config"]["max_active"] == 2
+
+
 @pytest.mark.parametrize(
-    "stored", [f"schema-{version}-held{SUFFIX}" for version in (38, 41)], indirect=True
+    "stored", [f"schema-{version}-held{SUFFIX}" for version in (38, 41, 49)], indirect=True
 )
 def test_restored_scheduler_keeps_waiting_for_its_resource(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
@@ -447,7 +483,7 @@ def test_restored_scheduler_keeps_waiting_for_its_resource(stored):
 
 @pytest.mark.parametrize(
     "stored",
-    [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29, 32, 38, 41)],
+    [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29, 32, 38, 41, 49)],
     indirect=True,
 )
 def test_restore_hold_lasts_until_the_broker_is_resumed(client):

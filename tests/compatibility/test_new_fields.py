@@ -12,30 +12,7 @@ from tests.support.git_history import PREVIOUS_VERSION, ROOT
 
 NODE_SOURCE = (ROOT / "clients/node/src/transport/versions.ts").read_text()
 
-SAFE_TO_IGNORE = {
-    # These fields override refusals, and the previous broker has no such refusals.
-    "RetryJobRequest.force",
-    "RetryFlowRequest.force",
-    "RedriveJobRequest.force",
-    # Clients also send skip_compensated, which means the opposite.
-    "RetryJobsRequest.include_compensated",
-    "RedriveJobsRequest.include_compensated",
-    # Clients set these unasked, and without them the previous broker applies its own rules.
-    "UpsertSchedulerRequest.reject_mistakes",
-    "TriggerSchedulerRequest.strict",
-    "WorkRequest.Open.reports_stopped_handlers",
-    # The dashboard also works with full lists, and says when summaries are missing.
-    "ListQueuesRequest.names_only",
-    "ListSchedulersRequest.include_summaries",
-    "ListSchedulersRequest.omit_healthy",
-    # The previous broker refuses the whole call.
-    "GetQueueDetailsRequest.queues",
-    "GetQueueDetailsRequest.metrics",
-    # Clients only send back what the broker has set.
-    "Schedule.first_week_at_ms",
-    "Scheduler.repair_request",
-    "RunHealth.active_runs",
-}
+SAFE_TO_IGNORE = set()
 """The new request fields that the previous broker may ignore."""
 
 
@@ -89,7 +66,10 @@ def test_each_new_field_is_refused_or_known_to_be_safe():
     assert set(node_fields()) <= set(versions.NEW_FIELDS)
 
 
-def test_only_the_new_value_of_an_enum_is_refused():
+def test_only_the_new_value_of_an_enum_is_refused(monkeypatch):
+    # A value that the previous broker knows stands in for a new one.
+    value = "RepairInclusion.REPAIR_INCLUSION_OLD_QUEUE"
+    monkeypatch.setitem(versions.NEW_FIELDS, value, "including old-queue in a repair")
     request = RepairSchedulerRequest(include=["REPAIR_INCLUSION_MISSED"])
     assert versions.new_fields_of(request) == set()
     request.include.append("REPAIR_INCLUSION_OLD_QUEUE")

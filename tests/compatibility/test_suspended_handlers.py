@@ -42,6 +42,7 @@ def check_out(release, directory):
         pytest.param("3b696691", "released", marks=pytest.mark.thorough),
         pytest.param("1c729800", "released", marks=pytest.mark.thorough),
         pytest.param("a6e2566c", "released", marks=pytest.mark.thorough),
+        pytest.param("bb9142bb", "released", marks=pytest.mark.thorough),
         (git_history.PREVIOUS_RELEASE, "released"),
     ],
 )

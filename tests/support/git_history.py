@@ -4,8 +4,8 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PREVIOUS_RELEASE = "bb9142bb"
-PREVIOUS_VERSION = "0.10.0"
+PREVIOUS_RELEASE = "be94e854"
+PREVIOUS_VERSION = "0.11.0"
 
 
 def git(*arguments):

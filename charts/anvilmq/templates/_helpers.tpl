@@ -33,7 +33,7 @@ Otherwise, an upgrade to another minor version must change the image, unless eve
 */}}
 {{- define "anvilmq.checkOperatorImage" -}}
 {{- $image := include "anvilmq.image" (dict "image" .Values.image "chart" .Chart) -}}
-{{- $isOld := and (not .Values.image.digest) (regexMatch `^v?0\.([1-9]|10)\.0($|[^0-9])` (toString .Values.image.tag)) -}}
+{{- $isOld := and (not .Values.image.digest) (regexMatch `^v?0\.([1-9]|1[01])\.0($|[^0-9])` (toString .Values.image.tag)) -}}
 {{- with lookup "apps/v1" "Deployment" .Release.Namespace "anvilmq-operator" -}}
 {{- $minor := `^\d+\.\d+` -}}
 {{- $isUpgrade := ne (regexFind $minor (dig "metadata" "labels" "app.kubernetes.io/version" "" .)) (regexFind $minor $.Chart.AppVersion) -}}

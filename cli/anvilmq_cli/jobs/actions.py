@@ -157,7 +157,6 @@ def retry(
     request = partial(
         RetryJobsRequest,
         reset_attempts=reset_attempts,
-        skip_compensated=skip_compensated,
         include_compensated=not skip_compensated,
     )
     states = (types.JOB_STATE_FAILED,)
@@ -206,7 +205,6 @@ def redrive(
     request = partial(
         RedriveJobsRequest,
         failed_in=failed_in,
-        skip_compensated=skip_compensated,
         include_compensated=not skip_compensated,
     )
     return Action(

@@ -107,8 +107,6 @@ def _obstacle(broker: dict[str, Any]) -> str:
     pinned_image = broker.get("spec", {}).get("image")
     if "image" not in status or pinned_image not in (None, status["image"]):
         return "the operator has not applied the Broker's image yet; try again in a minute"
-    if not find_condition(broker, "DataIntact"):
-        return "the operator is too old to restore a backup; upgrade the chart to 0.8 or later"
     return ""
 
 

@@ -246,7 +246,6 @@ export class Queue<
     const request = {
       filter: { queue: this.brokerName, name },
       failedIn,
-      skipCompensated,
       includeCompensated: !skipCompensated,
       pageToken: "",
     };

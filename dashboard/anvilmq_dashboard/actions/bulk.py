@@ -93,7 +93,6 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
         request.reason = context.reason("Cancelled")
     if isinstance(request, job_api.RetryJobsRequest | job_api.RedriveJobsRequest):
         request.include_compensated = bool(context.param("include_compensated"))
-        request.skip_compensated = not request.include_compensated
     return ActionPages(request, dry_run=dry_run)
 
 

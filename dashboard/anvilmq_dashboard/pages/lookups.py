@@ -37,10 +37,10 @@ class QueueReport(NamedTuple):
 
 
 class Details(NamedTuple):
-    """The details of some queues. A broker that is too old to report them has no `activity`."""
+    """The details of some queues."""
 
     reports: list[QueueReport]
-    activity: Activity | None
+    activity: Activity
     worker_count: str
 
 
@@ -88,10 +88,7 @@ async def load_details(
     request = queue_api.GetQueueDetailsRequest(queues=[queue.queue for queue in reported])
     for queue in active[:_MAX_CHARTED_QUEUES]:
         request.metrics.add(queue=queue.queue, start_at_ms=times.start, step_ms=times.step)
-    try:
-        response = await context.admin.get_queue_details(request)
-    except errors.Unimplemented:
-        return Details([QueueReport(queue, None, None, []) for queue in reported], None, "?")
+    response = await context.admin.get_queue_details(request)
     activity = Activity(
         context.param("range") or default,
         times.step,

@@ -83,9 +83,8 @@ class GetServerInfoRequest(_message.Message):
     def __init__(self, include_caller: _Optional[bool] = ...) -> None: ...
 
 class GetServerInfoResponse(_message.Message):
-    __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver", "caller", "leader", "epoch", "replica", "store_id", "restore_held_at_ms", "restore_origin", "certificates", "gateway_count", "gateway_peak_cpu", "failing_calls")
+    __slots__ = ("version", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver", "caller", "leader", "epoch", "replica", "store_id", "restore_held_at_ms", "restore_origin", "certificates", "gateway_count", "gateway_peak_cpu", "failing_calls")
     VERSION_FIELD_NUMBER: _ClassVar[int]
-    FEATURES_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -108,7 +107,6 @@ class GetServerInfoResponse(_message.Message):
     GATEWAY_PEAK_CPU_FIELD_NUMBER: _ClassVar[int]
     FAILING_CALLS_FIELD_NUMBER: _ClassVar[int]
     version: str
-    features: _containers.RepeatedScalarFieldContainer[str]
     namespace: str
     instance_id: str
     started_at_ms: int
@@ -130,7 +128,7 @@ class GetServerInfoResponse(_message.Message):
     gateway_count: int
     gateway_peak_cpu: float
     failing_calls: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: _Optional[bool] = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ..., restore_origin: _Optional[_Union[RestoreOrigin, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., gateway_count: _Optional[int] = ..., gateway_peak_cpu: _Optional[float] = ..., failing_calls: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, version: _Optional[str] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: _Optional[bool] = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ..., restore_origin: _Optional[_Union[RestoreOrigin, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., gateway_count: _Optional[int] = ..., gateway_peak_cpu: _Optional[float] = ..., failing_calls: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Certificate(_message.Message):
     __slots__ = ("name", "expires_at_ms", "renewal_overdue")

@@ -105,18 +105,16 @@ class WorkRequest(_message.Message):
 class WorkResponse(_message.Message):
     __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong", "failures", "stalls", "saved", "reported")
     class Opened(_message.Message):
-        __slots__ = ("interrupts", "ping_every_ms", "max_frame_bytes", "broker_version", "features")
+        __slots__ = ("interrupts", "ping_every_ms", "max_frame_bytes", "broker_version")
         INTERRUPTS_FIELD_NUMBER: _ClassVar[int]
         PING_EVERY_MS_FIELD_NUMBER: _ClassVar[int]
         MAX_FRAME_BYTES_FIELD_NUMBER: _ClassVar[int]
         BROKER_VERSION_FIELD_NUMBER: _ClassVar[int]
-        FEATURES_FIELD_NUMBER: _ClassVar[int]
         interrupts: _containers.RepeatedCompositeFieldContainer[Interrupt]
         ping_every_ms: int
         max_frame_bytes: int
         broker_version: str
-        features: _containers.RepeatedScalarFieldContainer[str]
-        def __init__(self, interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., ping_every_ms: _Optional[int] = ..., max_frame_bytes: _Optional[int] = ..., broker_version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+        def __init__(self, interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., ping_every_ms: _Optional[int] = ..., max_frame_bytes: _Optional[int] = ..., broker_version: _Optional[str] = ...) -> None: ...
     class Drained(_message.Message):
         __slots__ = ("pools",)
         POOLS_FIELD_NUMBER: _ClassVar[int]

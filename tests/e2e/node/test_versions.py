@@ -16,9 +16,9 @@ def test_client_refuses_what_a_broker_is_too_old_for(tmp_path_factory):
     assert " pass 2" in report
 
 
-def test_client_resumes_calls_that_the_previous_release_suspended(broker_url, tmp_path):
-    git_history.extract(git_history.PREVIOUS_RELEASE, tmp_path, "clients/node", "docs", "proto")
-    released = tmp_path / "clients/node"
+def check_suspended_calls(release, broker_url, directory):
+    git_history.extract(release, directory, "clients/node", "docs", "proto")
+    released = directory / "clients/node"
     run(
         "npm", "ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund", cwd=released
     )
@@ -26,3 +26,13 @@ def test_client_resumes_calls_that_the_previous_release_suspended(broker_url, tm
     settings = {"ANVILMQ_URL": broker_url, "RELEASED_CLIENT": str(released)}
     report = run("node", "--test-reporter=spec", PROGRAMS / "suspended-calls.js", **settings)
     assert " fail 0" in report
+
+
+def test_client_resumes_calls_that_the_previous_release_suspended(broker_url, tmp_path):
+    check_suspended_calls(git_history.PREVIOUS_RELEASE, broker_url, tmp_path)
+
+
+def test_client_resumes_calls_that_were_saved_without_a_turn(tmp_path_factory):
+    # The broker of version 0.11 serves both this client and that of 0.10, which saved no turns.
+    with released_brokers.process("be94e854", tmp_path_factory.mktemp("broker")) as broker:
+        check_suspended_calls("bb9142bb", broker.url, tmp_path_factory.mktemp("client"))

@@ -223,7 +223,7 @@ def test_released_data_returns_the_recorded_responses_and_finishes_after_moving_
     with running(
         tmp_path, RECORDED_AT_MS, ANVILMQ_STORE="postgres", ANVILMQ_POSTGRES_URL=stores.url
     ) as client:
-        released.check_responses(client, stored.transcript)
+        released.check_responses(client, stored)
     stores.migrate("libsql")
     released.finish_and_check_work(stored)
 

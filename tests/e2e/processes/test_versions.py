@@ -14,8 +14,8 @@ from tests.e2e.cli.commands import Commands
 from tests.support import git_history
 from tests.support.broker_process import BrokerProcess
 
-UNSUPPORTED = r"broker version 0\.9\.0 is not supported.*Back up the broker, and then upgrade it"
-NEW_FIELD = r"custom_id needs a broker of version 0\.11 or newer, but this one is 0\.10\.0"
+UNSUPPORTED = r"broker version 0\.10\.0 is not supported.*Back up the broker, and then upgrade it"
+NEW_FIELD = r"custom_id needs a broker of version 0\.12 or newer, but this one is 0\.11\.0"
 
 
 @pytest.fixture(scope="module")

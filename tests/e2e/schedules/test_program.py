@@ -145,12 +145,6 @@ async def test_owned_schedule_is_read_only_until_released(broker: BrokerProcess)
         ).outcome == "updated"
 
 
-async def test_broker_advertises_the_schedulers_feature(broker: BrokerProcess) -> None:
-    async with open_admin(broker) as admin:
-        info = await admin.get_server_info(system_service_pb2.GetServerInfoRequest())
-        assert "schedulers" in info.features
-
-
 @rule("6.2")
 async def test_schedules_and_run_keys_survive_a_broker_crash(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:

@@ -1,4 +1,4 @@
-"""The number of calls that a page makes, and what it shows if the broker lacks the newest ones."""
+"""The number of calls that a page makes."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -68,26 +68,6 @@ async def test_schedulers_page_makes_two_calls(troubled, monkeypatch):
     assert text_of(page).count("At 02:00, on day 1 of January") == 3
     assert page.text.count(f'title="{YEAR}-01-01 02:00: failed"') == 2
     assert page.text.count('title="Failed, added') == 1
-
-
-async def test_pages_say_what_an_older_broker_leaves_out(troubled, monkeypatch):
-    def as_previous_release(request):
-        if isinstance(request, queue_api.GetQueueDetailsRequest):
-            raise errors.Unimplemented("unknown method")
-        if isinstance(request, scheduler_api.ListSchedulersRequest):
-            request.include_summaries = request.omit_healthy = False
-
-    intercept(monkeypatch, as_previous_release)
-    for path, fact in [
-        ("/", "mail has 1 failed job"),
-        ("/queue?name=mail", "mail has 1 failed job"),
-        ("/schedulers", "The last run failed"),
-    ]:
-        text = await troubled.read(path)
-        assert fact in text
-        assert "The broker is older than the dashboard" in text
-    # The older broker does not say whether these schedulers have any runs.
-    assert "None" not in await troubled.read("/schedulers")
 
 
 async def test_pages_show_only_the_queues_of_the_token(troubled):

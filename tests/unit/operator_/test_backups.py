@@ -152,7 +152,7 @@ def test_hold_reaches_the_broker_only_when_it_is_set():
 
 
 async def test_broker_on_hold_is_ready_and_says_so_until_it_resumes(harness):
-    info = GetServerInfoResponse(version="0.10.0", restore_held_at_ms=86_400_000)
+    info = GetServerInfoResponse(version="0.11.0", restore_held_at_ms=86_400_000)
     harness.link.responses["GetServerInfo"] = info
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": HOLD}})
     await harness.broker_ready()

@@ -34,12 +34,12 @@ async def test_an_error_in_a_clean_up_step_names_its_field(harness):
 
 async def test_new_field_is_not_sent_to_a_broker_of_the_previous_release(harness, monkeypatch):
     monkeypatch.setitem(versions.NEW_FIELDS, "Step.optional", "optional")
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.11.0")
     await harness.broker_ready()
     await harness.apply("FlowTemplate", graph([{"name": "a", "job": JOB, "optional": True}]))
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
     assert ready["reason"] == "BrokerTooOld"
-    assert "optional needs a broker of version 0.11 or newer" in ready["message"]
+    assert "optional needs a broker of version 0.12 or newer" in ready["message"]
     assert "UpsertFlowTemplate" not in harness.link.calls
 
     await harness.apply("FlowTemplate", graph([{"name": "a", "job": JOB}]))

@@ -161,7 +161,7 @@ async def test_active_cronjob_with_the_same_name_is_reported_if_the_operator_can
 
 async def report_hold(harness, held_at_ms):
     harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
-        version="0.10.0", restore_held_at_ms=held_at_ms
+        version="0.11.0", restore_held_at_ms=held_at_ms
     )
     await harness.converge("Broker", "default")
 

@@ -143,14 +143,14 @@ async def test_returning_resource_does_not_replace_settings_that_were_made_since
 
 async def test_count_that_a_migration_has_cleared_is_applied_again(harness, admin):
     """The migration cannot tell a chosen count of 10,000 from the earlier default."""
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.11.0")
     await harness.converge("Broker", "default")
     await apply(harness, retention={"maxCompleted": 10_000})
     await admin.apply_queue(pb.ApplyQueueRequest(queue="mail", owner=(await stored(admin)).owner))
     assert (await stored(admin)).config.max_completed == 1_000_000
 
     # With several replicas, the Broker stays ready during its upgrade.
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.11.0")
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.12.0")
     await harness.converge("Broker", "default")
     await resync(harness)
     assert (await stored(admin)).config.max_completed == 10_000

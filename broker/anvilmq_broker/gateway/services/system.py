@@ -14,7 +14,7 @@ from anvilmq_broker.domain.messages.owners import (
     ReleaseDefinition,
 )
 from anvilmq_broker.domain.state import DefinitionType
-from anvilmq_broker.gateway import features, limits, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.owners import (
@@ -30,14 +30,13 @@ from anvilmq_proto.v1 import system_service_pb2 as pb
 async def get_server_info(
     context: Context, call: Call, request: pb.GetServerInfoRequest
 ) -> pb.GetServerInfoResponse:
-    """Return the broker's version, features, limits and storage settings."""
+    """Return the broker's version, limits and storage settings."""
     info = await context.query(GetInfo(), Info)
     hello = context.broker.hello
     origin = hello.restore_origin
     return pb.GetServerInfoResponse(
         version=context.identity.version,
         caller=_caller_message(call) if request.include_caller else None,
-        features=features.SUPPORTED,
         namespace=context.identity.namespace,
         instance_id=hello.instance_id,
         started_at_ms=hello.started_at_ms,

@@ -45,7 +45,7 @@ from anvilmq_broker.domain.messages.workers import (
     Undeliver,
     WaiveRestartGrace,
 )
-from anvilmq_broker.gateway import features, limits, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, unwrap
 from anvilmq_broker.gateway.convert.deliveries import append_interrupts
 from anvilmq_broker.gateway.convert.jobs import job_message
@@ -443,7 +443,6 @@ class Session:
             ping_every_ms=self._context.ping_every_ms,
             max_frame_bytes=max(limits.MAX_FRAME_BYTES, self._context.limits.min_frame_bytes),
             broker_version=self._context.identity.version,
-            features=features.SUPPORTED,
         )
         append_interrupts(message.interrupts, notice.interrupts)
         workers.append_lost_interrupts(message.interrupts, self._malformed_leases)

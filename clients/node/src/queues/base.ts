@@ -252,7 +252,6 @@ export abstract class QueueBase<
         .callOnce("RetryJobs", {
           filter,
           keepAttempts,
-          skipCompensated,
           includeCompensated: !skipCompensated,
           pageToken,
         })

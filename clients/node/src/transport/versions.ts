@@ -4,8 +4,8 @@ import { status } from "@grpc/grpc-js";
 import { type Field, Type } from "protobufjs";
 import { AnvilError } from "../common/errors";
 
-const CURRENT = "0.11";
-const PREVIOUS = "0.10";
+const CURRENT = "0.12";
+const PREVIOUS = "0.11";
 
 /**
  * The request fields that are new in the current release, with the name that an error gives each.

@@ -1,5 +1,4 @@
-// Suspends jobs with the client in RELEASED_CLIENT, which saved no turn for a completed call, and
-// resumes them with this one.
+// Suspends jobs with the client in RELEASED_CLIENT, and resumes them with this one.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Job, Worker } from "@anvilmq/client";

@@ -18,7 +18,7 @@ test("an unsupported broker is refused with the upgrade step", async (t) => {
     () => queue.upsertJobScheduler("often", { every: 1000 }),
     () => new Worker("mail", () => {}, { ...options, autorun: false }).run(),
   ]) {
-    await assert.rejects(call, /0\.9\.0 is not supported.*then upgrade it/, String(call));
+    await assert.rejects(call, /0\.10\.0 is not supported.*then upgrade it/, String(call));
   }
 });
 
@@ -30,7 +30,7 @@ test("the previous broker is refused only the new fields", async (t) => {
   NEW_FIELDS["JobSpec.customId"] = "jobId";
   const { queue, queueName, flows } = setup(t);
   const named = { ...plain, opts: { jobId: "a" } };
-  const refusal = /jobId needs a broker of version 0\.11 or newer, but this one is 0\.10\.0/;
+  const refusal = /jobId needs a broker of version 0\.12 or newer, but this one is 0\.11\.0/;
   await Promise.all([
     assert.rejects(queue.add("job", null, named.opts), refusal),
     queue.add("beside", null),

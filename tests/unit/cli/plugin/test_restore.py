@@ -132,7 +132,6 @@ async def test_restore_of_a_suspended_broker_ends_after_the_swap(capsys):
         ({"migration": {"phase": "Copying"}}, "is migrating"),
         ({"restore": {"phase": "Restoring", "backup": "b.db"}}, "b.db is being restored"),
         ({"spec": {"image": "broker:0"}}, "has not applied the Broker's image"),
-        ({"conditions": []}, "operator is too old"),
     ],
 )
 async def test_broker_that_cannot_be_restored_gets_no_request(fields, message):

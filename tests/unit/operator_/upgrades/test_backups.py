@@ -176,11 +176,11 @@ async def test_location_that_is_as_new_as_the_image_is_applied_first(fleet, back
 
 
 async def test_unsupported_broker_is_reported_and_then_backed_up_and_upgraded(fleet, backups):
-    fleet.harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.9.0")
+    fleet.harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
     await fleet.create("alpha", backup=BACKUP)
     stalled = conditions.find(fleet.status("alpha"), "Stalled")
     assert stalled["reason"] == "BrokerTooOld"
-    assert stalled["message"].startswith("broker version 0.9.0 is not supported")
+    assert stalled["message"].startswith("broker version 0.10.0 is not supported")
 
     await fleet.edit("alpha", backup=BACKUP, image=NEW)
     assert fleet.status("alpha")["imageChanges"][0]["backup"]
@@ -224,7 +224,7 @@ async def test_upgrade_after_an_earlier_operator_undid_it_gets_a_new_backup(flee
 async def test_hold_prevents_the_backup_only_with_automatic_restores(
     fleet, backups, restore_from, outcome
 ):
-    info = GetServerInfoResponse(version="0.10.0", restore_held_at_ms=86_400_000)
+    info = GetServerInfoResponse(version="0.11.0", restore_held_at_ms=86_400_000)
     fleet.harness.link.responses["GetServerInfo"] = info
     await fleet.create("alpha", backup=BACKUP | {"restoreFrom": restore_from, "restoreHold": True})
     await fleet.restart(NEW)

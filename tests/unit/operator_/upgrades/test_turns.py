@@ -247,7 +247,7 @@ async def test_resource_that_needs_the_new_version_is_progressing_and_its_broker
 ):
     monkeypatch.setitem(versions.NEW_FIELDS, "Schedule.cron", "schedule")
     harness = fleet.harness
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.11.0")
     await fleet.create("alpha", "beta", "shop")
     await fleet.restart(NEW, max_concurrent_upgrades=1)
     fleet.api.put("JobScheduler", make_scheduler())
