@@ -28,7 +28,7 @@ TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench e
 SEPARATE_SUITES := behaviour celery dashboard dbos disk docs extras failover go images kubernetes local monitoring mysql node openapi outages platforms \
 	postgres proxies release reverts s3 temporal
 PROCESS_TESTS := $(addprefix tests/e2e/,processes cli fuzz grpc) tests/compatibility/test_suspended_handlers.py
-RELEASED_DATA_TESTS := tests/compatibility/test_data.py
+RELEASED_DATA_TESTS := $(addprefix tests/compatibility/,test_data.py test_histories.py)
 SLOW_TESTS := $(shell grep ^tests/ tests/slow.txt)
 # Selects a suite's tests unless ARGS names others.
 tests_in = -o testpaths="$(strip $1)"

@@ -32,6 +32,14 @@ simulation:
     - $BIN/python -m tests.support.postgres
     - $BIN/python -m tests.support.shards tests.simulation --seeds 1000
 
+upgraded-histories:
+  tests: 300 histories from each of two earlier releases on libSQL, and 60 on PostgreSQL
+  needs: [the Git history, micromamba]
+  run:
+    - $BIN/python -m tests.support.postgres
+    - ANVILMQ_TEST_UPGRADE_SEEDS=300 make unit ARGS=tests/compatibility/test_histories.py
+    - ANVILMQ_TEST_UPGRADE_SEEDS=60 ANVILMQ_TEST_DATABASES=postgres make unit ARGS=tests/compatibility/test_histories.py
+
 late-repairs:
   tests: 300 histories with and without days before each repair, and 1,000 of a schedule
   needs: [micromamba]

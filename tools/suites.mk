@@ -32,8 +32,8 @@ e2e-behaviour: $(STAMP) ## Run the previous release's examples with its clients 
 	@$(PYTEST) $(call tests_in,tests/e2e/behaviour) $(ARGS)
 
 # The sample opens and finishes each release's data, and checks the individual features only in the latest.
-DATA_SAMPLE := -k "schema-49 or recorded_responses or unfinished_work"
-e2e-data: $(STAMP) ## Open the data and the backups of each release, and finish their work
+DATA_SAMPLE := -k "schema-49 or recorded_responses or unfinished_work or test_histories.py"
+e2e-data: $(STAMP) ## Open the data and the backups of each release and random histories, and finish their work
 	@$(PYTEST) $(call tests_in,$(RELEASED_DATA_TESTS)) $(call unless_thorough,$(DATA_SAMPLE)) $(ARGS)
 
 e2e-celery: $(STAMP) ## Run the same scenarios on Celery with Redis and on AnvilMQ, and a Django project
@@ -70,6 +70,7 @@ e2e-postgres: $(STAMP) ## Test the store on PostgreSQL 18, and migration between
 		$(if $(filter 1,$(ANVILMQ_TEST_THOROUGH)),tests/e2e/processes/durable/test_message_kills.py,$(POSTGRES_SAMPLE)) \
 		tests/compatibility/test_repair_upgrade.py::test_catch_up_continues_after_the_upgrade \
 		tests/compatibility/test_repair_upgrade.py::test_dates_with_linked_runs_or_a_moved_tick_are_billed_once \
+		tests/compatibility/test_repair_upgrade.py::test_schedule_that_was_moved_on_its_last_day_ends \
 		tests/simulation/test_on_call.py::test_histories_pass_on_a_persistent_database \
 		tests/simulation/test_simulation.py::test_random_histories_on_a_persistent_database $(ARGS)
 

@@ -28,6 +28,7 @@ latest_data="not test_data.py or schema-49"
 "$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 --dist=worksteal -W ignore::DeprecationWarning \
     -k "($latest_data) and (not (test_each_tutorial or test_each_guide or test_help_loads) or $pages)" "$@" \
     tests/compatibility \
+    --ignore=tests/compatibility/test_histories.py \
     --ignore=tests/compatibility/test_repair_upgrade.py \
     --ignore=tests/compatibility/test_suspended_handlers.py \
     tests/e2e/docs/test_documents.py \

@@ -4,11 +4,16 @@ import asyncio
 import base64
 import json
 import os
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from anvilmq import Anvil, Job
+from anvilmq_broker.store.db import migrations
+from anvilmq_broker.store.db.libsql import drivers, volume
+from anvilmq_broker.store.db.postgres.database import PostgresDatabase
+from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from tests.compatibility import released_brokers
 from tests.compatibility.broker import HOUR_MS, RECORDED_AT_MS, encode, frozen_clock, running
 from tests.compatibility.released_data import drain
@@ -20,6 +25,8 @@ from tests.support.waiting import until, wait_until
 
 RELEASE = "1c729800"
 """Version 0.8.0."""
+LAST_RELEASE_WITH_BACKLOGS = "a6e2566c"
+"""Version 0.9.0, which kept a scheduler's cursor at its first waiting tick."""
 LAST_RELEASE_WITH_LINKS = "bb9142bb"
 """Version 0.10.0, which matched manual runs with ticks, and moved ticks after an edit."""
 
@@ -88,6 +95,11 @@ def store_settings():
         yield {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url}
 
 
+def settings_of(release, directory, store_settings):
+    paths = [frozen_clock(0)["PYTHONPATH"], released_brokers.extract(release, directory)]
+    return store_settings | {"PYTHONPATH": os.pathsep.join(paths)}
+
+
 # Under Forbid, that version skipped the other missed ticks as soon as the first had started.
 @rule("6.5")
 @pytest.mark.parametrize(
@@ -100,8 +112,7 @@ def store_settings():
 def test_catch_up_continues_after_the_upgrade(
     tmp_path, store_settings, policy, expected_ticks, outcomes
 ):
-    paths = [frozen_clock(0)["PYTHONPATH"], released_brokers.extract(RELEASE, tmp_path)]
-    old_settings = store_settings | {"PYTHONPATH": os.pathsep.join(paths)}
+    old_settings = settings_of(RELEASE, tmp_path, store_settings)
     spec = {
         "schedule": {"cron": "20,30,40 13 21 9 *"},
         "catch_up": "CATCH_UP_POLICY_ALL",
@@ -152,9 +163,7 @@ def bill_next(client):
 def test_dates_with_linked_runs_or_a_moved_tick_are_billed_once(
     tmp_path, store_settings, has_second_record
 ):
-    release = released_brokers.extract(LAST_RELEASE_WITH_LINKS, tmp_path)
-    paths = [frozen_clock(0)["PYTHONPATH"], release]
-    old_settings = store_settings | {"PYTHONPATH": os.pathsep.join(paths)}
+    old_settings = settings_of(LAST_RELEASE_WITH_LINKS, tmp_path, store_settings)
     billed = []
     with running(tmp_path, january(1, 0), **old_settings) as client:
         schedule_billing(client, "0 2 * * *")
@@ -194,3 +203,60 @@ def test_dates_with_linked_runs_or_a_moved_tick_are_billed_once(
         client.call("Job/RetryJobs", filter={"queue": "q", "scheduler": "s"})
         assert client.claim("q") == []
     assert sorted(billed) == ["2026-01-01", "2026-01-02", "2026-01-03", "2026-01-04"]
+
+
+def migrate_to(version, directory, store_settings):
+    if url := store_settings.get("ANVILMQ_POSTGRES_URL"):
+        dialect = "postgres"
+        database = PostgresDatabase(url)
+        database.connect()
+    else:
+        dialect = "sqlite"
+        database = SqliteDatabase(drivers.connect(directory / "data" / volume.DATABASE))
+    with closing(database):
+        assert migrations.migrate(database, migrations.load(dialect)[:version]) == version
+
+
+# Version 0.11.0 failed on such data, and left it at schema 44.
+@pytest.mark.parametrize("schema", [41, 44])
+def test_schedule_that_was_moved_on_its_last_day_ends(tmp_path, store_settings, schema):
+    def schedule(client, cron):
+        timing = {"cron": cron, "end_at_ms": january(1, 12)}
+        spec = {"schedule": timing, "job": {"queue": "q", "name": "send"}}
+        client.call("Scheduler/UpsertScheduler", scheduler={"name": "s", "spec": spec})
+
+    old_settings = settings_of(LAST_RELEASE_WITH_LINKS, tmp_path, store_settings)
+    with running(tmp_path, january(1, 0), **old_settings) as client:
+        schedule(client, "0 2 * * *")
+    with running(tmp_path, january(1, 2), **old_settings) as client:
+        client.settle(wait_until(lambda: client.claim("q"))[0])
+        schedule(client, "0 4 * * *")
+    migrate_to(schema, tmp_path, store_settings)
+
+    with running(tmp_path, january(1, 5), **store_settings) as client:
+        assert (
+            client.call("Scheduler/GetScheduler", name="s")["scheduler"]["next_tick_at_ms"] == "0"
+        )
+        assert [int(job["tick_at_ms"]) for job in client.jobs()] == [january(1, 2)]
+
+
+@rule("6.5")
+def test_backlog_that_reaches_the_end_of_its_schedule_runs(tmp_path, store_settings):
+    old_settings = settings_of(LAST_RELEASE_WITH_BACKLOGS, tmp_path, store_settings)
+    spec = {
+        "schedule": {"cron": "20,30,40 13 21 9 *", "end_at_ms": RECORDED_AT_MS + DAY_MS},
+        "catch_up": "CATCH_UP_POLICY_ALL",
+        "concurrency_policy": "CONCURRENCY_POLICY_FORBID",
+        "job": {"queue": "q", "name": "load"},
+    }
+    with running(tmp_path, RECORDED_AT_MS - HOUR_MS, **old_settings) as client:
+        client.call("Scheduler/UpsertScheduler", scheduler={"name": "s", "spec": spec})
+    with running(tmp_path, RECORDED_AT_MS, **old_settings) as client:
+        wait_until(client.jobs)
+
+    # The next tick of a backlog starts by the wall clock, which only a restart moves here.
+    for hours, tick_ms in enumerate(OUTAGE_MS, 1):
+        with running(tmp_path, RECORDED_AT_MS + hours * HOUR_MS, **store_settings) as client:
+            [delivery] = wait_until(lambda: client.claim("q"))
+            assert int(delivery["tick_at_ms"]) == tick_ms
+            client.settle(delivery)

@@ -21,6 +21,7 @@ PERMANENT_FAILURES: Final[Mapping[str, Reason]] = {
     "DatabasePooled": Reason.DATABASE_UNUSABLE,
     "DatabaseNotDurable": Reason.DATABASE_UNUSABLE,
     "DatabaseUnusable": Reason.DATABASE_UNUSABLE,
+    "SchemaUpgradeFailed": Reason.DATABASE_UNUSABLE,
     "StoreMigrated": Reason.MIGRATION_REQUIRED,
     "MigrationIncomplete": Reason.MIGRATION_REQUIRED,
     "SchemaTooNew": Reason.DOWNGRADE_REFUSED,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain.errors import Constraint, StartupError
+from anvilmq_broker.domain.errors import Corrupt, StartupError, StorageFull, StoreError
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.conversions import paging
 from anvilmq_broker.store.db.libsql import drivers
@@ -81,13 +81,38 @@ def test_only_pending_migrations_are_applied(connection: Connection) -> None:
     assert connection.execute("SELECT x, y FROM a") == [(5, 6)]
 
 
-def test_failed_migration_is_rolled_back(connection: Connection) -> None:
-    with pytest.raises(Constraint):
-        migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND, FAILING])
+def test_failed_migration_also_undoes_the_others_of_its_upgrade(connection: Connection) -> None:
+    database = SqliteDatabase(connection)
+    migrations.migrate(database, [FIRST])
+    with pytest.raises(
+        StartupError, match="from schema 1, because the migration failing"
+    ) as caught:
+        migrations.migrate(database, [FIRST, SECOND, FAILING])
+    assert caught.value.reason == "schema_upgrade_failed"
     assert not connection.in_transaction
-    assert SqliteDatabase(connection).schema_version() == 2
-    assert connection.execute("SELECT x, y FROM a") == [(1, 2)]
+    assert database.schema_version() == 1
+    assert connection.execute("SELECT * FROM a") == [(1,)]
     assert connection.execute("SELECT name FROM sqlite_schema WHERE name = 'b'") == []
+
+
+@pytest.mark.parametrize(
+    ("error", "reported"),
+    [
+        (KeyError("day"), StartupError),
+        (StoreError("no such column"), StartupError),
+        (StorageFull("the disk is full"), StorageFull),
+        (Corrupt("a page is malformed"), Corrupt),
+    ],
+)
+def test_only_a_fault_of_the_migration_is_blamed_on_it(connection: Connection, error, reported):
+    def fail(db: Database) -> None:
+        raise error
+
+    database = SqliteDatabase(connection)
+    migrations.migrate(database, [FIRST])
+    with pytest.raises(reported):
+        migrations.migrate(database, [FIRST, SECOND, Step(3, "failing", (), fail)])
+    assert database.schema_version() == 1
 
 
 def test_newer_schema_is_rejected_and_left_unchanged(connection: Connection) -> None:

@@ -1,7 +1,10 @@
-"""Applies numbered, forward-only migrations, each in its own transaction.
+"""Applies numbered, forward-only migrations.
 
 A migration is one SQL file for each dialect. It can also have a Python step in `conversions`, which
 runs after the SQL on both databases.
+
+All pending migrations share one transaction. Releases open only their own schema or an earlier one,
+so data that stopped halfway through a faulty upgrade would be of no use to either release.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.domain.errors import StartupError, StoreError, is_containable
 from anvilmq_broker.store.db.protocol import Database
 
 _FILE_NAME: Final = re.compile(r"(\d{4})_[a-z0-9_]+\.sql")
@@ -98,19 +101,44 @@ def table_names(dialect: str) -> list[str]:
 
 
 def migrate(db: Database, steps: Sequence[Step]) -> int:
-    """Apply the pending migrations and return the resulting schema version."""
-    current, latest = db.schema_version(), steps[-1].version
+    """Apply all pending migrations or none of them, and return the resulting schema version.
+
+    Raises:
+        StartupError: The schema is too new, or a migration cannot convert the stored data.
+        StoreError: The storage has failed, or a new database cannot be created.
+    """
+    current = db.schema_version()
+    latest = steps[-1].version
     check_version(current, latest)
-    for step in steps[current:]:
-        db.begin()
-        try:
-            for statement in step.statements:
-                db.execute(statement)
-            if step.convert is not None:
-                step.convert(db)
-            db.set_schema_version(step.version)
-            db.commit()
-        except BaseException:
-            db.rollback()
-            raise
+    if current == latest:
+        return latest
+    db.begin()
+    try:
+        for step in steps[current:]:
+            _apply(db, step, current)
+        db.set_schema_version(latest)
+        db.commit()
+    except BaseException:
+        db.rollback()
+        raise
     return latest
+
+
+def _apply(db: Database, step: Step, stored_version: int) -> None:
+    try:
+        for statement in step.statements:
+            db.execute(statement)
+        if step.convert is not None:
+            step.convert(db)
+    except Exception as error:
+        # A full, failing or damaged volume has its own class of error, and its own remedy.
+        is_fault_of_step = is_containable(error) or type(error) is StoreError
+        if stored_version == 0 or not is_fault_of_step:
+            raise
+        raise StartupError(
+            "schema_upgrade_failed",
+            f"cannot upgrade the database from schema {stored_version}, because the migration "
+            f"{step.name} failed ({type(error).__name__}: {error}). The data is unchanged, so the "
+            "release that wrote it can still open it. Run that release, and report this error "
+            "unless it names a cause that you can fix",
+        ) from error

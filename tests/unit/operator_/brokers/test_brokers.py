@@ -273,7 +273,11 @@ async def test_missing_pod_message_includes_the_claim_phase(ready: OperatorHarne
 
 @pytest.mark.parametrize(
     ("exit_reason", "reason"),
-    [("SettingsInvalid", "InvalidSpec"), ("SchemaTooNew", "DowngradeRefused")],
+    [
+        ("SettingsInvalid", "InvalidSpec"),
+        ("SchemaTooNew", "DowngradeRefused"),
+        ("SchemaUpgradeFailed", "DatabaseUnusable"),
+    ],
 )
 async def test_termination_message_is_copied_to_the_status(
     ready: OperatorHarness, exit_reason: str, reason: str

@@ -201,8 +201,10 @@ class _Scheduler:
 
     def _move_cursor_past(self, at_ms: int) -> None:
         next_ms = self._timing.next_after(at_ms)
-        if next_ms is not None and 0 < self._spec.end_at_ms < next_ms:
-            next_ms = None
+        if next_ms is None or 0 < self._spec.end_at_ms < next_ms:
+            end = "UPDATE schedulers SET next_tick = NULL, due_ms = NULL WHERE id = ?"
+            self._db.execute(end, self._number)
+            return
         update = "UPDATE schedulers SET next_tick = ? WHERE id = ?"
         self._db.execute(update, next_ms, self._number)
 
