@@ -155,6 +155,7 @@ def _jobs() -> typer.Typer:
     register(group, "retry", jobs.retry)
     register(group, "redrive", jobs.redrive)
     register(group, "promote", jobs.promote)
+    register(group, "continue", jobs.continue_held)
     register(group, "edit", job_edit.edit)
     register(group, "signal", job_signal.signal)
     register(group, "send", job_signal.send)

@@ -256,7 +256,7 @@ class Job(DurableCalls):
         """Report the job's progress.
 
         The broker keeps the latest value and passes it to the next attempt as `last_progress`. The
-        call has no effect if the lease has been lost.
+        call has no effect if the lease has been lost, or while a durable handler is `replaying`.
 
         Args:
             value: Any JSON-serializable value.
@@ -270,6 +270,8 @@ class Job(DurableCalls):
             raise ValueError(
                 f"progress must be at most {MAX_PROGRESS_BYTES} bytes of JSON, got {len(encoded)}"
             )
+        if self._attempt.delivery.checkpoints and self.replaying:
+            return  # An earlier run has reported this value, and perhaps later ones.
         self._attempt.reports.report_progress(self._attempt, encoded.decode())
 
     def set_blocked(self, reason: str, message: str = "") -> None:

@@ -12,7 +12,11 @@ from tests.support.git_history import PREVIOUS_VERSION, ROOT
 
 NODE_SOURCE = (ROOT / "clients/node/src/transport/versions.ts").read_text()
 
-SAFE_TO_IGNORE = set()
+SAFE_TO_IGNORE = {
+    # Without the hash, a worker only matches saved work by name, as the previous release did.
+    "StepResult.arguments_hash",
+    "Wait.arguments_hash",
+}
 """The new request fields that the previous broker may ignore."""
 
 

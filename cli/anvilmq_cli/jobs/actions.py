@@ -70,7 +70,8 @@ class Action(NamedTuple):
         outcomes: Display text for each possible outcome, starting with the successful one.
         states: States to match when --state is not set.
         act: Processes one job and returns the outcome and the number of jobs affected.
-        request: Builds the request that lets the broker process all matching jobs.
+        request: Builds the request that lets the broker process all matching jobs, if the action
+            takes filters.
         children_first: Whether a job in a flow must be processed after its descendants.
         oldest_first: Whether the jobs must be processed in order. A child's dead letter is older
             than its parent's, and a parent that is redriven first does not wait for the child.
@@ -82,7 +83,7 @@ class Action(NamedTuple):
     outcomes: Mapping[str, str]
     states: Sequence[types.JobState]
     act: Callable[[Admin, str], Awaitable[tuple[str, int]]]
-    request: Callable[..., FilterRequest]
+    request: Callable[..., FilterRequest] | None = None
     children_first: bool = False
     oldest_first: bool = False
     plan: Callable[[Admin, str], Awaitable[str]] | None = None
@@ -269,6 +270,17 @@ def promote(*, include_sleeping: bool) -> Action:
     )
 
 
+def continue_held() -> Action:
+    """Return the action that lets held jobs run without reaching their saved work."""
+
+    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        await admin.promote_job(PromoteJobRequest(job_id=job_id, continue_held=True))
+        return "continued", 1
+
+    outcomes = {"continued": "continued", SKIPPED: "skipped"}
+    return Action("continue", outcomes, (types.JOB_STATE_DELAYED,), act)
+
+
 def remove(*, force: bool) -> Action:
     """Return the action that deletes jobs. Children go first because deleting a parent also deletes
     them.
@@ -362,6 +374,7 @@ class ActionRunner:
         job_filter = filters.from_flags(flags, self._cli.now_ms())
         if not job_filter.states:
             job_filter.states.extend(self._action.states)
+        assert self._action.request is not None
         request = self._action.request(filter=job_filter, all_queues=not job_filter.queue)
         count = await self._preview_skips(request, dry_run=dry_run) or await self._count_on_broker(
             request

@@ -372,6 +372,21 @@ async def promote(
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
+async def continue_held(
+    cli: Cli, job_ids: Annotated[list[str], argument("ID", "IDs of the held jobs.")]
+) -> int:
+    """Let held jobs continue although they no longer reach all of their saved steps.
+
+    Saved steps keep their results, and are matched by name. A step that has been renamed therefore
+    runs again. The exit code is 4 if a job is not held.
+    """
+    from anvilmq_cli.jobs import actions
+
+    async with cli.admin() as admin:
+        runner = actions.ActionRunner(cli, admin, actions.continue_held())
+        return await runner.by_id(job_ids, ask=False, dry_run=False)
+
+
 async def remove(
     cli: Cli,
     job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to delete.")] = None,

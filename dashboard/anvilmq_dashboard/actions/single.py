@@ -49,6 +49,11 @@ async def _retry_step(context: Context, job_id: str) -> str:
     return await retries.retry_step(context, await jobs.load(context, job_id))
 
 
+async def _continue_job(context: Context, job_id: str) -> str:
+    await context.admin.promote_job(job_api.PromoteJobRequest(job_id=job_id, continue_held=True))
+    return "The job no longer has to reach its saved steps, and will run again."
+
+
 async def _stop_job(context: Context, job_id: str) -> str:
     request = job_api.CancelJobRequest(
         job_id=job_id, reason=context.reason("Cancelled"), force=True
@@ -179,6 +184,10 @@ async def _describe_job_restart(context: Context) -> str:
     return f"The saved steps, signals and called jobs of {await _name_job(context)} will be deleted. Every step will run again."
 
 
+async def _describe_job_continuation(context: Context) -> str:
+    return f"Job {await _name_job(context)} will continue without reaching all of its saved steps. A step that has been renamed will run again."
+
+
 async def _describe_job_cancellation(context: Context) -> str:
     return f"Job {await _name_job(context)} will not run. If it is running, its worker will be asked to stop."
 
@@ -285,6 +294,7 @@ ACTIONS: Final = {
     "restart-job": Action(retries.restart_job, _describe_job_restart, _job_version),
     "redrive-job": Action(partial(_act_on_job, "redrive"), retries.describe_redrive),
     "promote-job": Action(partial(_act_on_job, "promote")),
+    "continue-job": Action(_continue_job, _describe_job_continuation),
     "cancel-job": Action(partial(_act_on_job, "cancel"), _describe_job_cancellation),
     "stop-job": Action(_stop_job, _describe_job_stop),
     "delete-job": Action(partial(_act_on_job, "delete"), _describe_job_deletion, _job_version),

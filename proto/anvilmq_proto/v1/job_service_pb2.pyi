@@ -398,10 +398,12 @@ class RedriveJobResponse(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried: _Optional[bool] = ...) -> None: ...
 
 class PromoteJobRequest(_message.Message):
-    __slots__ = ("job_id",)
+    __slots__ = ("job_id", "continue_held")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    CONTINUE_HELD_FIELD_NUMBER: _ClassVar[int]
     job_id: str
-    def __init__(self, job_id: _Optional[str] = ...) -> None: ...
+    continue_held: bool
+    def __init__(self, job_id: _Optional[str] = ..., continue_held: _Optional[bool] = ...) -> None: ...
 
 class PromoteJobResponse(_message.Message):
     __slots__ = ("state",)

@@ -350,7 +350,7 @@ class ClaimJobsResponse(_message.Message):
     def __init__(self, deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ...) -> None: ...
 
 class Wait(_message.Message):
-    __slots__ = ("kind", "name", "duration_ms", "signal", "signals", "until_at_ms", "required_after_turn")
+    __slots__ = ("kind", "name", "duration_ms", "signal", "signals", "until_at_ms", "required_after_turn", "arguments_hash")
     KIND_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     DURATION_MS_FIELD_NUMBER: _ClassVar[int]
@@ -358,6 +358,7 @@ class Wait(_message.Message):
     SIGNALS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_AFTER_TURN_FIELD_NUMBER: _ClassVar[int]
+    ARGUMENTS_HASH_FIELD_NUMBER: _ClassVar[int]
     kind: _types_pb2.CheckpointKind
     name: str
     duration_ms: int
@@ -365,7 +366,8 @@ class Wait(_message.Message):
     signals: _containers.RepeatedScalarFieldContainer[str]
     until_at_ms: int
     required_after_turn: int
-    def __init__(self, kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., signal: _Optional[str] = ..., signals: _Optional[_Iterable[str]] = ..., until_at_ms: _Optional[int] = ..., required_after_turn: _Optional[int] = ...) -> None: ...
+    arguments_hash: int
+    def __init__(self, kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., signal: _Optional[str] = ..., signals: _Optional[_Iterable[str]] = ..., until_at_ms: _Optional[int] = ..., required_after_turn: _Optional[int] = ..., arguments_hash: _Optional[int] = ...) -> None: ...
 
 class Settlement(_message.Message):
     __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits", "discarded_failures", "tries_exhausted", "no_handler", "hold", "cancel_calls", "discards_path", "timed_out")
@@ -430,7 +432,7 @@ class SettleJobsResponse(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., errors: _Optional[_Iterable[_Union[_types_pb2.ItemError, _Mapping]]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ("job_id", "lease_token", "name", "value", "content_type", "replaces_payload", "kind", "status", "turn", "after_turn", "duration_ms", "error", "tries", "backoff", "signal", "sequence", "message_id", "abandoned", "required_after_turn")
+    __slots__ = ("job_id", "lease_token", "name", "value", "content_type", "replaces_payload", "kind", "status", "turn", "after_turn", "duration_ms", "error", "tries", "backoff", "signal", "sequence", "message_id", "abandoned", "required_after_turn", "arguments_hash")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -450,6 +452,7 @@ class StepResult(_message.Message):
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     ABANDONED_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_AFTER_TURN_FIELD_NUMBER: _ClassVar[int]
+    ARGUMENTS_HASH_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     name: str
@@ -469,7 +472,8 @@ class StepResult(_message.Message):
     message_id: str
     abandoned: bool
     required_after_turn: int
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., replaces_payload: _Optional[bool] = ..., kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., status: _Optional[_Union[_types_pb2.CheckpointStatus, str]] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., duration_ms: _Optional[int] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., tries: _Optional[int] = ..., backoff: _Optional[_Union[_types_pb2.Backoff, _Mapping]] = ..., signal: _Optional[str] = ..., sequence: _Optional[int] = ..., message_id: _Optional[str] = ..., abandoned: _Optional[bool] = ..., required_after_turn: _Optional[int] = ...) -> None: ...
+    arguments_hash: int
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., replaces_payload: _Optional[bool] = ..., kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., status: _Optional[_Union[_types_pb2.CheckpointStatus, str]] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., duration_ms: _Optional[int] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., tries: _Optional[int] = ..., backoff: _Optional[_Union[_types_pb2.Backoff, _Mapping]] = ..., signal: _Optional[str] = ..., sequence: _Optional[int] = ..., message_id: _Optional[str] = ..., abandoned: _Optional[bool] = ..., required_after_turn: _Optional[int] = ..., arguments_hash: _Optional[int] = ...) -> None: ...
 
 class SaveStepsRequest(_message.Message):
     __slots__ = ("seq", "steps")

@@ -58,7 +58,7 @@ class DurableCalls:
 
         Args:
             name: A name of up to 128 bytes that is unique within the job. In a loop, include the
-                index. Pass `StepOptions` instead to give the step its own retry policy or a
+                item's key. Pass `StepOptions` instead to give the step its own retry policy or a
                 timeout.
             fn: The function to call. Its result is awaited if it is awaitable.
             *args: Positional arguments for `fn`.
@@ -328,7 +328,7 @@ class DurableCalls:
 
         Use it only to skip a log line.
         """
-        return self._run.replay.history.is_replaying
+        return self._run.replay.is_repeating
 
     @property
     def _run(self) -> Run:

@@ -8,8 +8,10 @@ its start.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import platform
+import traceback
 from collections.abc import Iterable
 from contextvars import Context
 from types import FrameType
@@ -58,6 +60,11 @@ def raise_unwrapped(group: asyncio.TaskGroup, kind: type[BaseException]) -> None
     )
 
 
+def runs_callback(frame: FrameType) -> bool:
+    """Return whether this is the frame in which an event loop runs a callback or a task."""
+    return frame.f_code is getattr(getattr(asyncio.Handle, "_run", None), "__code__", None)
+
+
 async def verify() -> None:
     """Try the functions above on real asyncio objects, once per process. If any fails, set and log
     `problem`.
@@ -80,7 +87,7 @@ async def verify() -> None:
 
 async def _probe() -> dict[str, bool]:
     blocker = asyncio.get_running_loop().create_future()
-    works: dict[str, bool] = {}
+    works = {"Handle": _probe_handle()}
 
     async def gather() -> None:
         await asyncio.gather(blocker)
@@ -110,3 +117,16 @@ async def _probe() -> dict[str, bool]:
     except (LookupError, ExceptionGroup) as error:
         works["TaskGroup"] = type(error) is LookupError
     return works
+
+
+def _probe_handle() -> bool:
+    """Run a callback of our own, because the running loop may not use asyncio's handles."""
+    callers: list[FrameType] = []
+
+    def note_callers() -> None:
+        callers.extend(frame for frame, _ in traceback.walk_stack(inspect.currentframe()))
+
+    handle = asyncio.Handle(note_callers, (), asyncio.get_running_loop())
+    if run := getattr(handle, "_run", None):
+        run()
+    return any(map(runs_callback, callers))

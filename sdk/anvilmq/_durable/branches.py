@@ -1,6 +1,30 @@
 """Tracks the asyncio tasks that a handler creates, and finds those that can still make progress.
 
-A task that cannot be classified counts as busy, which only delays a suspension.
+A run may suspend only when none of its tasks can continue. Suspending too early abandons work that
+a plain call would have finished, and never suspending keeps a worker slot for days. asyncio cannot
+say whether a task is stuck, so `survey` puts each unfinished task in one of three classes:
+
+- An *idle* task is inside a step or a durable wait. The replay knows when it will continue.
+- A *joining* task waits only for other tasks of the run, as in `gather`, `wait` or a task group.
+- A *busy* task is any other. It may be ready to run, or wait for a socket, a timer or a lock.
+
+A joining task continues only after one of the tasks that it waits for has ended. So if no task is
+busy, every chain of waits ends at an idle task, and nothing happens until the replay lets it. If no
+step is running either, the run can suspend. This argument needs two things.
+
+First, the survey must see every task. The task factory records each one that is created in the
+handler's context outside a step, and the replay adds any other when it reaches a step or wait. A
+task that a step creates belongs to that step, which is idle until it returns. A task that runs only
+library code, and that the handler does not await, is ignored, because it has no steps to reach.
+
+Second, a task must count as joining only if it is. The survey reads the future that the task
+awaits, and looks for tasks whose done callbacks refer to that future. If it finds none, the task is
+busy, which only delays the suspension. The converse is an assumption. If something else can also
+resolve that future, such as the timer of `asyncio.wait_for`, the run does not wait for it. The
+survey reports the timers that it recognizes, so that the job's log can warn about them.
+
+A busy task may never end, so the run waits for it only for one of the limits below. It then
+suspends with a warning, and the next run starts that task again.
 """
 
 from __future__ import annotations
@@ -10,12 +34,14 @@ import contextlib
 import functools
 import gc
 import sysconfig
+import zlib
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context, ContextVar
 from types import FrameType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
+from anvilmq._durable import set_order
 from anvilmq._durable.asyncio_internals import (
     callbacks_of,
     gathered_by,
@@ -79,6 +105,7 @@ class Branches:
     def __init__(self) -> None:
         self.tasks: set[Task] = set()
         self.on_end: Callable[[Task], None] | None = None
+        self.created_count = 0
 
     def add(self, task: Task) -> None:
         if task not in self.tasks:
@@ -104,22 +131,27 @@ class _TaskFactory:
         self._previous = previous
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
-        previous = self._previous
-        task = (
-            previous(loop, coroutine, **options)
-            if previous
-            else asyncio.Task(coroutine, loop=loop, **options)
-        )
         context: Context | None = options.get("context")
         job: Any = RUNNING_JOB.get(None) if context is None else context.get(RUNNING_JOB)
         attempt = None if job is None else job._attempt  # noqa: SLF001
         if (
-            attempt is not None
-            and not attempt.finished
-            and getattr(IN_STEP.get(), "attempt", None) is not attempt
+            attempt is None
+            or attempt.finished
+            or getattr(IN_STEP.get(), "attempt", None) is attempt
         ):
-            attempt.branches = attempt.branches or Branches()
-            attempt.branches.add(task)
+            if self._previous:
+                return self._previous(loop, coroutine, **options)
+            return asyncio.Task(coroutine, loop=loop, **options)
+        branches = attempt.branches = attempt.branches or Branches()
+        if self._previous:
+            task = self._previous(loop, coroutine, **options)
+        else:
+            # Every run creates its branches in the same order. The job's ID keeps the tasks of
+            # different jobs from colliding in a set that they share.
+            branches.created_count += 1
+            task_hash = zlib.crc32(attempt.job_id.encode()) + branches.created_count
+            task = set_order.Task(task_hash, coroutine, loop=loop, **options)
+        branches.add(task)
         return task
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 
 from anvilmq import errors
 from anvilmq._codec.option_values import storable_text
+from anvilmq._durable import arguments
 from anvilmq._durable.run import PERMANENT_ERRORS, Run
 from anvilmq._jobs import flow_calls
 from anvilmq._jobs.flow_calls import CalledFlow
@@ -27,6 +28,9 @@ def call[T](run: Run, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
         run.checked(require_children, {name: spec})
     run.forbid_in_step(name)
     replay, kind, after_turn = run.replay, types.CHECKPOINT_KIND_CALL, run.reserve("call", name)
+    if isinstance(spec, Spec):
+        target = (spec.ref.queue, spec.ref.name, spec.job.data)
+        run.check_arguments(kind, name, arguments.hash_of_step(call, target, {}))
     stored = replay.find(kind, name)
     if stored is None:
         yield from _add(run, name, spec)

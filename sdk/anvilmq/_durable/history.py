@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
 from typing import Final
 
@@ -23,13 +24,19 @@ class History:
         patches: The patches that the job has taken and this run has yet to reach.
         is_strict: Whether the run must reach the work that strict runs saved, and later runs must
             reach its own.
+        has_hashes: Whether the job's work is saved with hashes of its arguments. This is false for
+            a job that a release before 0.12 started, which keeps the rules that it began with.
     """
 
-    def __init__(self, stored: Sequence[types.Checkpoint], *, is_strict: bool) -> None:
+    def __init__(self, job_id: str, stored: Sequence[types.Checkpoint], *, is_strict: bool) -> None:
+        self._job_id = job_id
         self._progress = [old for old in stored if old.kind not in _NOT_PROGRESS]
         self._reached: set[str] = set()
         self.reach = self._reached.add
         self.has_progress = bool(self._progress)
+        self.has_hashes = not self._progress or any(
+            old.HasField("arguments_hash") for old in self._progress
+        )
         patches = (old for old in stored if old.kind == types.CHECKPOINT_KIND_PATCH)
         self.patches = {
             patch.name for patch in patches if patch.value == b"true" and not patch.abandoned
@@ -44,9 +51,17 @@ class History:
             sorted(required, key=lambda old: old.required_after_turn)[::-1] if is_strict else []
         )
 
-    @property
-    def is_replaying(self) -> bool:
-        return self.has_progress and self._progress[-1].name not in self._reached
+    def goes_beyond(self, seen: int) -> bool:
+        """Return whether the last saved work is unreached, or an outcome follows this turn."""
+        last_name, last_turn = self._end
+        return seen < last_turn or (last_name is not None and last_name not in self._reached)
+
+    @functools.cached_property
+    def _end(self) -> tuple[str | None, int]:
+        kept = [old for old in self._progress if not old.abandoned]
+        if not kept:
+            return None, 0
+        return kept[-1].name, max(old.turn for old in kept)
 
     def unreached(self) -> list[types.Checkpoint]:
         """Return the progress that this run should still reach, oldest first."""
@@ -89,6 +104,7 @@ class History:
         if not (self.is_strict and required and required[-1].required_after_turn <= seen):
             return ""
         return (
-            f"this code has not reached {required[-1].name!r}, which an earlier run saved. Deploy code that has it. "
-            "If the change was intended, keep it for older jobs with job.patched(), or let them finish with strict=False."
+            f"this run has not reached {required[-1].name!r}, which an earlier run saved. Either the code has changed, "
+            "or its path depends on data that it reads outside a step. Restore the code, or use job.patched(). "
+            f"If no step was renamed, run `anvilmq job continue {self._job_id}`."
         )

@@ -49,6 +49,7 @@ class Host(Protocol):
     delivery: wire.Delivery
     definition: Any
     task: asyncio.Task[None] | None
+    first_task: asyncio.Task[None] | None
     coroutine: Any
     branches: Branches | None
     codec_error: BaseException | None
@@ -70,6 +71,7 @@ class Replay:
     Attributes:
         inbox: The job's signals and messages by sequence number, oldest first.
         seen: The latest turn that the handler has seen.
+        has_advanced: Whether the run has started new work or seen a new outcome.
         waits: The waits that the run suspended for.
         suspended: Whether the run is ending. No step starts after this is set.
         abort_error: The error that ends the run, whatever the handler does.
@@ -99,6 +101,7 @@ class Replay:
             )
         )
         self.seen = 0
+        self.has_advanced = False
         self.waits: list[wire.Wait] = []
         self.suspended = False
         self.abort_error: Exception | None = None
@@ -106,7 +109,7 @@ class Replay:
         self.failed_try: BaseException | None = None
         self.cancel_calls_ms = 0
         self.has_ended = False
-        self.history = History(stored, is_strict=host.definition.strict)
+        self.history = History(host.delivery.job_id, stored, is_strict=host.definition.strict)
         self.failures = Failures(
             max(
                 (old.after_turn for old in stored if old.kind != types.CHECKPOINT_KIND_PATCH),
@@ -159,6 +162,11 @@ class Replay:
         return bool(
             self._by_turn or self._starting or self._parked or self._catching_up or self._finishing
         )
+
+    @property
+    def is_repeating(self) -> bool:
+        """Whether an earlier run got further than this one has."""
+        return not self.has_advanced and self.history.goes_beyond(self.seen)
 
     def owes_cancellation(self) -> bool:
         """Return whether the job's cancellation has yet to reach the calling branch."""
@@ -367,8 +375,8 @@ class Replay:
         if (task := self._current_task()) is None:
             return False
         host = self._host
-        # Until the handler first awaits, it runs in a task that it shares with other jobs.
-        if task is not host.task and (host.task is not None or host.thread_id):
+        # An eager branch can get here before the handler has first awaited and has a `task`.
+        if task is not (host.task or host.first_task):
             self._branches.add(task)
             self._durable_tasks.add(task)
         self._branches.on_end = self._on_task_end

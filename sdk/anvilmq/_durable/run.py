@@ -12,8 +12,11 @@ from typing import Any, Final, NoReturn
 
 from anvilmq import _codec, errors
 from anvilmq._codec.option_values import storable_text
+from anvilmq._durable import set_order
+from anvilmq._durable.arguments import Moves
 from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.replay import Replay
+from anvilmq._durable.transactions import Transactions
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._transport.routines import Routine
 from anvilmq.outcomes import CancelRequested, HandlerFailed, Release, Retry, Suspended
@@ -49,8 +52,7 @@ class Run:
         calls: The state of the run's calls, once it has made one.
         decisions: The decision of each patch that the run has reached.
         saved_patches: Those that it has saved, each with the exception that was being handled.
-        uncommitted_step: Returns the name of a saved step whose transaction is still open, if
-            any. A database's integration sets it.
+        transactions: Watches for steps that start inside a database transaction.
     """
 
     def __init__(self, attempt: Attempt, job: Any) -> None:
@@ -69,7 +71,9 @@ class Run:
         self._required: dict[str, int] = {}
         self.decisions: dict[str, bytes] = {}
         self.saved_patches: dict[str, BaseException | None] = {}
-        self.uncommitted_step: Callable[[], str | None] = lambda: None
+        self.transactions = Transactions(self.replay, self.warn)
+        self._hashes: dict[str, int] = {}
+        self._moves = Moves(checkpoints)
         self.reach = self.replay.history.reach
         self._warnings: set[str] = set()
 
@@ -168,7 +172,7 @@ class Run:
             is_new = name not in self._names
             self._names.add(name)
         if not is_new:
-            message = f'name: {name!r} has already been used in this run. In a loop, add the index: f"{name}-{{index}}"'
+            message = f'name: {name!r} has already been used in this run. In a loop, add the key of the item: f"{name}-{{item.id}}"'
             raise self.permanent(ValueError(message))
         self.reach(name)
         replay = self.replay
@@ -176,6 +180,20 @@ class Run:
         if replay.history.is_strict and replay.is_ordered:
             self._required[name] = replay.seen
         return replay.seen
+
+    def check_arguments(self, kind: types.CheckpointKind, name: str, arguments_hash: int) -> None:
+        """Keep this hash for the step or call, and hold the job if an item has changed its name."""
+        # A codec may keep values secret from the broker, where a hash would let them be guessed.
+        if not arguments_hash or self.attempt.definition.app.codec is not None:
+            return
+        self._hashes[name] = arguments_hash
+        if moved := self._moves.note(kind, name, arguments_hash):
+            saved_name, new_name = moved
+            self.report_difference(
+                f"{new_name!r} has the arguments that an earlier run gave to {saved_name!r}, so some items would run twice "
+                "and others never. Restore their order for this job, and name new jobs' steps by the key of each item. "
+                f"To accept that for this job instead, run `anvilmq job continue {self.attempt.job_id}`."
+            )
 
     def unreserve(self, name: str) -> None:
         """Allow the name to be used again, because its step failed."""
@@ -210,7 +228,7 @@ class Run:
         raise that error too.
         """
         try:
-            return self.decode(subject, data, content_type, value_type)
+            result = self.decode(subject, data, content_type, value_type)
         except Exception:
             # A skipped patch records that no run has used the value, and any worker can still run
             # the job.
@@ -226,6 +244,7 @@ class Run:
                     with self.replay.paused():
                         yield from self.save(wire.StepResult(kind=kind, name=name, value=b"false"))
             raise
+        return set_order.stable(result) if self.replay.history.has_hashes else result
 
     def read_omitted(self, step: str, attribute: str) -> None:
         """React to the handler reading a part of a step's exception that was not saved."""
@@ -252,6 +271,7 @@ class Run:
         yield from self.replay.start(order, exclusive=exclusive)
         self.check_can_continue()
         self.replay.check_reached()
+        self.replay.has_advanced = True
 
     def park(self, wait: wire.Wait | None) -> Routine[NoReturn]:
         """Suspend the job for a wait, or raise CancelRequested."""
@@ -260,9 +280,9 @@ class Run:
         if replay.compensation is not None and not replay.cancel_turn:
             self._stop_calls(replay.compensation)
         if wait is not None:
-            self._mark_required(wait)
+            self._annotate(wait)
             if not replay.cancelling:
-                self._check_committed()
+                self.transactions.check_suspension()
         yield from replay.park(wait)
         if replay.compensation is not None and not replay.compensation.turn:
             record = wire.StepResult(
@@ -272,22 +292,11 @@ class Run:
                 yield from self.save(record)
         raise CancelRequested
 
-    def _check_committed(self) -> None:
-        """Fail the job if a suspension would undo a step that the next run skips."""
-        name = self.uncommitted_step()
-        if name is not None:
-            error = RuntimeError(
-                f"the job cannot suspend here, because that rolls back the transaction of step {name!r}. "
-                "Move the transaction inside one step. This job's steps are saved although their writes "
-                "are lost, so repeat all of them with `anvilmq job retry ID --restart`."
-            )
-            self.replay.abort(error, permanent=True)
-
     def save(self, record: wire.StepResult) -> Routine[int]:
         """Save an outcome, and return the backoff in milliseconds if it is a failed try."""
         attempt = self.attempt
         record.job_id, record.lease_token = attempt.job_id, attempt.token
-        self._mark_required(record)
+        self._annotate(record)
         try:
             with attempt.calling():
                 return (yield attempt.reports.save_step(attempt, record)) or 0
@@ -297,9 +306,15 @@ class Run:
                 raise self.permanent(error) from None
             self.replay.abort(error, permanent=is_permanent)
 
-    def _mark_required(self, work: wire.StepResult | wire.Wait) -> None:
-        if work.name in self._required and work.kind != types.CHECKPOINT_KIND_PATCH:
-            work.required_after_turn = self._required[work.name]
+    def _annotate(self, work: wire.StepResult | wire.Wait) -> None:
+        """Add what later runs need in order to check that they take the same path."""
+        if work.kind == types.CHECKPOINT_KIND_PATCH:
+            return
+        name = work.name
+        if name in self._required:
+            work.required_after_turn = self._required[name]
+        if self.replay.history.has_hashes:
+            work.arguments_hash = self._hashes.get(name, 0)
 
     def record(self, outcome: wire.StepResult) -> Routine[None]:
         """Save how a wait ended, and wait for its turn."""

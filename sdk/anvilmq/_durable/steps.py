@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, cast
 from anvilmq import durations, errors, options, outcomes
 from anvilmq._codec import type_hints
 from anvilmq._codec.checked import CheckedEncoder
-from anvilmq._durable import saved_failures
+from anvilmq._durable import arguments, saved_failures
 from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.run import LAST_TRY_NEXT, Run
 from anvilmq._jobs import error_reports
@@ -51,6 +51,7 @@ class CurrentStep(NamedTuple):
     name: str
     number: int
     max_tries: int
+    is_nested: bool = False
 
 
 class Step:
@@ -67,6 +68,7 @@ class Step:
         self._after_turn = run.reserve("step", name)
         self._failure_name = _failure_name(name, run.rounds.get(name, 0))
         run.reach(self._failure_name)
+        self._arguments_hash = arguments.hash_of_step(fn, args, kwargs)
         # An exception in a nested step belongs to the outer one, which retries them both.
         self._is_nested = (outer := IN_STEP.get()) is not None and outer.attempt is run.attempt
         self._owns_failures = run.saves_outcomes and not self._is_nested
@@ -78,6 +80,7 @@ class Step:
         run, replay, name = self._run, self._replay, self._name
         failure = replay.find(types.CHECKPOINT_KIND_STEP_FAILURE, self._failure_name)
         if failure is not None and failure.status == types.CHECKPOINT_STATUS_FAILED:
+            run.check_arguments(failure.kind, failure.name, self._arguments_hash)
             replay.failures.add(failure.name, failure.turn, None)
             yield from replay.receive_turn(failure.turn)
             if kind := saved_failures.removed_class(failure):
@@ -85,6 +88,7 @@ class Step:
                     f"step {name!r} failed with {kind}, which no longer exists. Keep it as an alias."
                 )
             raise self._failed(failure.turn, saved_failures.decode(name, failure, run.read_omitted))
+        run.check_arguments(types.CHECKPOINT_KIND_STEP, name, self._arguments_hash)
         saved: types.Checkpoint | wire.StepResult | None = replay.find(
             types.CHECKPOINT_KIND_STEP, name
         )
@@ -166,7 +170,9 @@ class Step:
             policy.attempt_timeout_ms / 1_000 or None,
             self._run.compensation_left_s(),
         )
-        token = IN_STEP.set(IN_STEP.get()._replace(name=self._name) if self._is_nested else current)
+        token = IN_STEP.set(
+            IN_STEP.get()._replace(name=self._name, is_nested=True) if self._is_nested else current
+        )
         try:
             return (yield cast("Reply[Any]", call))
         finally:

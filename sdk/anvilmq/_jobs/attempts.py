@@ -71,6 +71,8 @@ class Attempt(msgspec.Struct, eq=False):
         started_at: Monotonic time at which the handler started, or 0 if it has not.
         cause: Why the attempt was interrupted, if it was. The I/O thread sets this. The handler can
             safely read a stale value, because the I/O thread decides whether the outcome is sent.
+        first_task: The task in which an async handler starts. Until the handler first awaits, it
+            shares that task with other jobs, and `task` is not set.
         codec_error: An error that a retry cannot fix, such as one from decoding the payload or
             encoding the result.
         thread_id: The thread that runs a sync handler.
@@ -102,6 +104,7 @@ class Attempt(msgspec.Struct, eq=False):
     cause: Cause | None = None
     cause_text: str = ""
     task: asyncio.Task[None] | None = None
+    first_task: asyncio.Task[None] | None = None
     codec_error: BaseException | None = None
     thread_id: int = 0
     coroutine: Coroutine[Any, Any, Any] | None = None

@@ -7,13 +7,12 @@ import logging
 import traceback
 from collections.abc import Callable
 from concurrent import futures
-from typing import Any, Final
+from typing import Any
 
+from anvilmq._durable import asyncio_internals
 from anvilmq._transport.restarts import CALLER
 
 _log = logging.getLogger("anvilmq.worker")
-
-_RUN_CALLBACK: Final = asyncio.Handle._run.__code__  # noqa: SLF001
 
 
 class _Executor(futures.ThreadPoolExecutor):
@@ -59,7 +58,7 @@ def run_until_done(future: asyncio.Future[Any]) -> None:
             loop.run_forever()
         except (SystemExit, KeyboardInterrupt) as error:
             frames = traceback.walk_tb(error.__traceback__)
-            if not any(frame.f_code is _RUN_CALLBACK for frame, _ in frames):
+            if not any(asyncio_internals.runs_callback(frame) for frame, _ in frames):
                 # The exception did not come from a task or a callback of the loop, so the
                 # application's own signal handler raised it in order to exit.
                 raise

@@ -156,6 +156,7 @@ class Handlers:
         try:
             for attempt in attempts:
                 coroutine, context = run(attempt), new_context()
+                attempt.first_task = task
                 try:
                     waits_for = context.run(coroutine.send, None)
                 except StopIteration as end:

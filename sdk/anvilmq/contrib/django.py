@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import re
-from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Any, Final, NamedTuple, Unpack
+from collections.abc import AsyncIterator, Iterator
+from typing import Any, Final, Unpack, cast
 
 import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -94,8 +93,8 @@ def require_job(job: object) -> None:
 class DjangoMiddleware(Middleware):
     """Replaces broken and expired database connections around each attempt.
 
-    Django does the same around each request. This also fails a durable job whose suspension would
-    roll back the writes of a saved step.
+    Django does the same around each request. This also holds a durable job before it starts a step
+    inside a transaction.
     """
 
     @contextlib.contextmanager
@@ -118,57 +117,27 @@ class DjangoMiddleware(Middleware):
 
     @contextlib.contextmanager
     def step_try(self, job: Job, name: str) -> Iterator[None]:
-        _close_broken_connections()
-        job._run.uncommitted_step = _uncommitted_step  # noqa: SLF001
-        with contextlib.ExitStack() as stack:
-            for connection in db.connections.all(initialized_only=True):
-                if connection.in_atomic_block and not _in_test_transaction(connection):
-                    stack.enter_context(_marking_transaction(connection, name))
-            yield
+        job._run.transactions.check_step(name, _prepare_step(), _open_transaction)  # noqa: SLF001
+        yield
 
     @contextlib.asynccontextmanager
     async def step_try_async(self, job: Job, name: str) -> AsyncIterator[None]:
-        await sync_to_async(_close_broken_connections)()
+        open_transaction = await sync_to_async(_prepare_step)()
+        job._run.transactions.check_step(name, open_transaction)  # noqa: SLF001
         yield
 
 
-_READ: Final = re.compile(
-    r'\(*SELECT\b.*\bFROM ["`]|(RELEASE |ROLLBACK TO )?SAVEPOINT\b', re.DOTALL
-)
-"""A statement of the ORM that writes nothing. Any other SELECT may call a function that writes."""
+def _prepare_step() -> object | None:
+    _close_broken_connections()
+    return _open_transaction()
 
 
-class _StepMarker(NamedTuple):
-    """A commit hook that does nothing. Django drops it when the step's transaction ends."""
-
-    step_name: str
-
-    def __call__(self) -> None:
-        pass
-
-
-@contextlib.contextmanager
-def _marking_transaction(connection: Any, step_name: str) -> Iterator[None]:
-    """Mark the open transaction if the step may have written in it, and succeeds."""
-    may_have_written = False
-
-    def note_query(execute: Callable[..., object], sql: object, *arguments: object) -> object:
-        nonlocal may_have_written
-        if not _READ.match(str(sql)):
-            may_have_written = True
-        return execute(sql, *arguments)
-
-    with connection.execute_wrapper(note_query):
-        yield
-    if may_have_written:
-        connection.on_commit(_StepMarker(step_name))
-
-
-def _uncommitted_step() -> str | None:
+def _open_transaction() -> object | None:
+    """Return this thread's outermost `atomic` block, not counting those of a `TestCase`."""
     for connection in db.connections.all(initialized_only=True):
-        for _savepoints, hook, _is_robust in connection.run_on_commit:
-            if isinstance(hook, _StepMarker):
-                return hook.step_name
+        for block in connection.atomic_blocks:
+            if not _is_from_test_case(block):
+                return cast("object", block)
     return None
 
 
@@ -207,4 +176,8 @@ def _release_connections(*, reuse: bool) -> None:
 
 def _in_test_transaction(connection: Any) -> bool:
     """Return whether the handler runs inside a `TestCase`, whose connection must stay open."""
-    return any(block._from_testcase for block in connection.atomic_blocks)  # noqa: SLF001
+    return any(map(_is_from_test_case, connection.atomic_blocks))
+
+
+def _is_from_test_case(block: Any) -> bool:
+    return bool(block._from_testcase)  # noqa: SLF001

@@ -1,28 +1,70 @@
-"""Add jobs together with a SQLAlchemy transaction."""
+"""Add jobs together with a SQLAlchemy transaction, and keep durable steps out of one."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextvars import ContextVar
 from typing import Any, Final, Unpack
 
 import sqlalchemy as sa
 from sqlalchemy import event
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session
+from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin, scoped_session
 from sqlalchemy.util import await_only
 
 from anvilmq import outbox
 from anvilmq.app import Anvil
+from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.jobs import JobRef
+from anvilmq.middleware import Middleware
 from anvilmq.options import AddOptions, SpecOptions
 
-__all__ = ["Outbox", "add_on_commit"]
+__all__ = ["Outbox", "SQLAlchemyMiddleware", "add_on_commit"]
 
 
 _PENDING: Final = "anvilmq_pending_adds"
 _MAX_JOB_BYTES: Final = 16 << 20
+
+_BEGUN: Final[ContextVar[tuple[SessionTransaction, ...] | None]] = ContextVar(
+    "anvilmq_transactions", default=None
+)
+"""The transactions that this branch of a handler has begun, or None outside a handler."""
+
+
+class SQLAlchemyMiddleware(Middleware):
+    """Holds a durable job before it starts a step inside a `Session.begin()` block.
+
+    A rollback would undo the step's writes, although later runs skip the step. The middleware does
+    not see `Engine.begin()`, or a transaction that a session begins by itself at its first query.
+    """
+
+    def __init__(self) -> None:
+        if not event.contains(Session, "after_transaction_create", _note_transaction):
+            event.listen(Session, "after_transaction_create", _note_transaction)
+
+    @contextlib.contextmanager
+    def attempt(self, job: Job) -> Iterator[None]:
+        with _BEGUN.set(()):
+            yield
+
+    @contextlib.contextmanager
+    def step_try(self, job: Job, name: str) -> Iterator[None]:
+        job._run.transactions.check_step(name, _open_transaction(), _open_transaction)  # noqa: SLF001
+        yield
+
+
+def _note_transaction(_session: Session, transaction: SessionTransaction) -> None:
+    begun = _BEGUN.get()
+    # A session that began by itself may only have read, and its steps can commit their own writes.
+    if begun is not None and transaction.origin is SessionTransactionOrigin.BEGIN:
+        _BEGUN.set((*(earlier for earlier in begun if earlier.is_active), transaction))
+
+
+def _open_transaction() -> SessionTransaction | None:
+    return next((transaction for transaction in _BEGUN.get() or () if transaction.is_active), None)
 
 
 class Outbox:

@@ -85,13 +85,7 @@ def _entries(
         )
     elif stored.kind == types.CHECKPOINT_KIND_COMPENSATION:
         if stored.due_at_ms:
-            status = (
-                "running"
-                if not job.finished_at_ms
-                else "failed"
-                if job.state == types.JOB_STATE_FAILED
-                else "done"
-            )
+            status = _compensation_status(job, stored)
             duration_ms = (job.finished_at_ms or now_ms) - started_at_ms
             yield entry._replace(name="after cancellation", status=status, duration_ms=duration_ms)
     elif stored.kind != types.CHECKPOINT_KIND_LATE_BRANCH:
@@ -139,3 +133,12 @@ def attempts(job: types.Job) -> list[types.Attempt]:
     return [
         attempt for attempt in job.attempts if attempt.outcome != types.ATTEMPT_OUTCOME_SUSPENDED
     ]
+
+
+def _compensation_status(job: types.Job, stored: types.Checkpoint) -> str:
+    if not job.finished_at_ms:
+        return "running"
+    if job.state == types.JOB_STATE_FAILED:
+        return "failed"
+    # The error names a step that the worker refused to start, which may have been part of it.
+    return "ended" if stored.HasField("error") else "done"

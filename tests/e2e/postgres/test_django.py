@@ -13,6 +13,7 @@ from anvilmq import Anvil, JobFailed
 from tests.e2e.docs.snippets import Command, Shell
 from tests.support import postgres
 from tests.support.broker_process import BrokerProcess, free_ports
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -101,25 +102,19 @@ def test_worker_survives_a_database_restart(shell, app, isolation):
         assert [count_shipped_once(app, handler) for handler in handlers] == [0, 0]
 
 
-def test_step_gets_a_new_connection_unless_a_transaction_is_open(shell, app):
+def test_step_gets_a_new_connection(shell, app):
     def run(handler, payload=None):
         return app.ref("audits", handler).add_sync(payload).result_sync(timeout="90s")
 
     shell.leave_running("anvilmq worker run shop.worker:app")
-    assert [run("two_steps", "SELECT 1 / 0"), run("reconnect")] == [2, 3]
-    with pytest.raises(JobFailed):
-        run("two_steps", "SELECT pg_terminate_backend(pg_backend_pid())")
+    assert run("own_transaction", "SELECT 1 / 0") == 1
+    assert run("own_transaction", "SELECT pg_terminate_backend(pg_backend_pid())") == 2
+    assert run("reconnect") == 3
     assert run("reconnect_async") == 4
 
 
-def test_job_fails_if_its_suspension_would_roll_back_a_saved_step(shell, app):
-    def run(handler, payload=None):
-        return app.ref("audits", handler).add_sync(payload).result_sync(timeout="90s")
-
+def test_job_is_held_before_a_step_in_a_transaction(shell, app):
     shell.leave_running("anvilmq worker run shop.worker:app")
-    for cause in ("backoff", "sleep"):
-        with pytest.raises(JobFailed, match="rolls back the transaction of step 'first'"):
-            run("suspend_in_transaction", cause)
-    with pytest.raises(JobFailed, match="rolls back the transaction of step 'raw'"):
-        run("suspend_after_raw_sql", "SELECT pg_notify('orders', 'shipped')")
-    assert run("suspend_without_loss") == 2
+    handle = app.ref("audits", "step_in_transaction").add_sync(None)
+    wait_until(lambda: handle.info_sync().blocked)
+    assert "Move the transaction inside one step" in handle.info_sync().blocked

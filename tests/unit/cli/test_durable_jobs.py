@@ -192,6 +192,17 @@ def test_held_job_is_explained_and_can_be_restarted(shell, broker):
     assert shell.run(f"job why {job_id}").out.startswith("waiting")
 
 
+def test_continue_applies_only_to_held_jobs(shell, broker):
+    job_id, lease = broker.add(), broker.claim()
+    broker.call("SaveSteps", steps=[lease | {"name": "charge", "required_after_turn": 0}])
+    broker.settle(lease, "RELEASE", hold=True, reason="this run has not reached 'charge'")
+    assert shell.run(f"job continue {job_id}").code == 0
+    assert broker.call("GetJob", job_id=job_id).job.checkpoints[0].abandoned
+    refused = shell.run(f"job continue {broker.add()}")
+    assert refused.code == 4
+    assert "applies only to held jobs" in refused.err
+
+
 @pytest.mark.parametrize("flags", ["", "--from order"])
 def test_flow_retry_names_the_steps_that_ran_after_the_failure(shell, broker, flags):
     steps = [{"name": "order", "job": {"queue": "mail", "name": "order"}}]

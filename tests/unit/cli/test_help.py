@@ -53,7 +53,7 @@ def test_command_list():
     assert set(COMMANDS) == {
         "dev", "try", "dashboard", "add", "load", "version",
         "job list", "job get", "job why", "job logs", "job wait", "job cancel", "job retry",
-        "job errors", "job rm", "job edit", "job signal", "job send", "import argocd", "import cronjobs", "job promote", "job redrive", "queue drain", "queue clean", "queue obliterate",
+        "job continue", "job errors", "job rm", "job edit", "job signal", "job send", "import argocd", "import cronjobs", "job promote", "job redrive", "queue drain", "queue clean", "queue obliterate",
         "queue list", "queue get", "queue top", "queue metrics", "queue set", "queue apply", "queue reset",
         "queue pause", "queue resume", "queue limit-for",
         "admin backup", "admin compact", "admin maintenance", "admin restore", "admin resume", "admin storage", "admin verify",

@@ -108,6 +108,23 @@ async def test_held_job_shows_its_reason(site):
     assert "orders has a blocked job" in await site.read("/")
 
 
+async def test_held_job_can_be_continued_after_a_warning(site):
+    job_id = await site.add("orders")
+    (job,) = await site.claim("orders")
+    step = {"job_id": job_id, "lease_token": job.lease_token, "name": "charge"}
+    await site.admin.save_steps(worker_api.SaveStepsRequest(steps=[step]))
+    action = f"/actions/continue-job?id={job_id}"
+    assert action not in (await site.http.get(f"/jobs/{job_id}")).text
+    await settle(site, job, "RELEASE", hold=True, reason="this run has not reached 'charge'")
+    assert action in (await site.http.get(f"/jobs/{job_id}")).text
+
+    prompt = await post(site, action)
+    assert "A step that has been renamed will run again" in text_of(prompt)
+    await confirm(site, prompt)
+    (job,) = await site.claim("orders")
+    assert job.checkpoints[0].abandoned
+
+
 @pytest.mark.parametrize(
     ("verb", "query"),
     [("retry", "queue=orders&state=failed"), ("redrive", "queue=dead&state=waiting")],

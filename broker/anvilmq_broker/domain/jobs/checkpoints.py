@@ -55,7 +55,7 @@ SIGNAL_LIMIT: Final = Usage(1_000, 512 << 10)
 """Signals and messages have their own limit, so that a sender cannot use up the space for a
 handler's steps.
 """
-ENCODED_OVERHEAD_BYTES: Final = 144
+ENCODED_OVERHEAD_BYTES: Final = 154
 """An upper bound on what a checkpoint adds to a delivery beside its size."""
 
 
@@ -131,8 +131,18 @@ def begin(wait: NewWait, inbox: Iterable[Checkpoint], now_ms: int) -> Checkpoint
 def renew(stored: Checkpoint, wait: NewWait) -> Checkpoint:
     """Record that a job suspends for a wait. A deployment may have changed its accepted names."""
     return with_details(
-        stored, abandoned=False, signals=wait.signals, required_after_turn=wait.required_after_turn
+        stored,
+        abandoned=False,
+        signals=wait.signals,
+        required_after_turn=wait.required_after_turn,
+        arguments_hash=_first_hash(stored, wait.arguments_hash),
     )
+
+
+def _first_hash(stored: Checkpoint, reported: int | None) -> int | None:
+    """Keep the hash from the run that began a call, because its job has that run's arguments."""
+    saved = stored.details.arguments_hash
+    return reported if saved is None else saved
 
 
 def end(wait: Checkpoint, status: Status, at_ms: int) -> Checkpoint:
@@ -271,7 +281,12 @@ def observe(stored: Checkpoint | None, item: NewStep, now_ms: int) -> Checkpoint
         return stored
     wait = stored or Checkpoint(item.kind, item.name, at_ms=now_ms)
     ended_at_ms = wait.details.ended_at_ms if wait.status is item.status else 0
-    details = replace(item.details, ended_at_ms=ended_at_ms or now_ms, signals=wait.details.signals)
+    details = replace(
+        item.details,
+        ended_at_ms=ended_at_ms or now_ms,
+        signals=wait.details.signals,
+        arguments_hash=_first_hash(wait, item.details.arguments_hash),
+    )
     return replace(
         wait,
         status=item.status,

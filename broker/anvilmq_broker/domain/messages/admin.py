@@ -31,9 +31,14 @@ class UpdateJob(msgspec.Struct, frozen=True, array_like=True, tag=400):
 
 
 class PromoteJob(msgspec.Struct, frozen=True, array_like=True, tag=401):
-    """Make a delayed job due now. Returns Done, or rejects with JOB_NOT_FOUND or JOB_STATE."""
+    """Make a delayed job due now. Returns Done, or rejects with JOB_NOT_FOUND or JOB_STATE.
+
+    Attributes:
+        continue_held: Whether the job must be held, and need no longer reach its saved work.
+    """
 
     ref: JobRef
+    continue_held: bool = False
 
 
 class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):

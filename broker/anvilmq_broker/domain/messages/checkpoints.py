@@ -62,6 +62,7 @@ class Details(Value, frozen=True):
         required_after_turn: The turn from which a strict run must reach this before it starts new
             work (rule 10.13).
         dated: Whether a sleep ends at an absolute time, which does not move with the clock.
+        arguments_hash: The worker's hash of the arguments of a step or call, if it saves one.
     """
 
     ended_at_ms: int = 0
@@ -77,6 +78,7 @@ class Details(Value, frozen=True):
     ended_job: bool = False
     required_after_turn: int | None = None
     dated: bool = False
+    arguments_hash: int | None = None
 
 
 class Checkpoint(Value, frozen=True):
@@ -115,6 +117,7 @@ class NewWait(Value, frozen=True):
     signals: tuple[str, ...] = ()
     until_at_ms: int = 0
     required_after_turn: int | None = None
+    arguments_hash: int | None = None
 
 
 class NewStep(Value, frozen=True):

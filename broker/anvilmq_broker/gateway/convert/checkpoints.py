@@ -67,6 +67,7 @@ def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewSt
         error=_parse_error(message.error) if message.HasField("error") else None,
         abandoned=message.abandoned and kind in (Kind.STEP, Kind.PATCH),
         required_after_turn=_parse_required(message),
+        arguments_hash=_parse_arguments_hash(message),
     )
     backoff = parse_backoff(message.backoff) if message.HasField("backoff") else None
     signal = validate.name(message.signal, "signal") if message.signal else ""
@@ -81,6 +82,12 @@ def _parse_required(message: worker_service_pb2.StepResult | worker_service_pb2.
     if not message.HasField("required_after_turn"):
         return None
     return validate.number(message.required_after_turn, "required_after_turn", 0, _MAX_COUNT)
+
+
+def _parse_arguments_hash(
+    message: worker_service_pb2.StepResult | worker_service_pb2.Wait,
+) -> int | None:
+    return message.arguments_hash if message.HasField("arguments_hash") else None
 
 
 def _parse_error(error: types_pb2.JobError) -> ErrorInfo:
@@ -107,7 +114,9 @@ def parse_waits(messages: Sequence[worker_service_pb2.Wait]) -> tuple[NewWait, .
     validate.batch(len(messages), "waits", limits.MAX_WAITS, too_many_entries)
     return tuple(
         replace(
-            _parse_wait(message, f"waits[{index}]"), required_after_turn=_parse_required(message)
+            _parse_wait(message, f"waits[{index}]"),
+            required_after_turn=_parse_required(message),
+            arguments_hash=_parse_arguments_hash(message),
         )
         for index, message in enumerate(messages)
     )
@@ -166,6 +175,7 @@ def append_checkpoints(target: Any, checkpoints: Iterable[Checkpoint]) -> None:
             tries=details.tries,
             abandoned=details.abandoned,
             required_after_turn=details.required_after_turn,
+            arguments_hash=details.arguments_hash,
         )
         if checkpoint.child and checkpoint.content_type:
             message.content_type = result_type(checkpoint.content_type)

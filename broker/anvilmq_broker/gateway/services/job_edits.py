@@ -52,7 +52,8 @@ async def promote_job(
     context: Context, call: Call, request: pb.PromoteJobRequest
 ) -> pb.PromoteJobResponse:
     """Make a delayed job due now."""
-    await context.submit(PromoteJob(await find_ref(context, call, request.job_id)), Done)
+    ref = await find_ref(context, call, request.job_id)
+    await context.submit(PromoteJob(ref, request.continue_held), Done)
     return pb.PromoteJobResponse(state=types_pb2.JOB_STATE_WAITING)
 
 

@@ -19,7 +19,16 @@ def run_with_renamed(name):
 
 @pytest.mark.parametrize(
     "name",
-    ["_fut_waiter", "_callbacks", "_children", "_wait", "fs", "_timeout_handler", "_is_base_error"],
+    [
+        "_fut_waiter",
+        "_callbacks",
+        "_children",
+        "_wait",
+        "fs",
+        "_timeout_handler",
+        "_is_base_error",
+        "_run",
+    ],
 )
 def test_worker_reports_a_renamed_attribute_and_holds_only_jobs_with_branches(name):
     outcome, log = run_with_renamed(name)

@@ -281,7 +281,7 @@ async def too_many_steps(job):
 @pytest.mark.parametrize(
     ("misuse", "message"),
     [
-        (duplicate_name, r"'a' has already been used in this run\. In a loop, add the index"),
+        (duplicate_name, r"'a' has already been used in this run\. In a loop, add the key"),
         (sleep_in_step, "'inner' cannot suspend the job inside step 'outer'"),
         (too_many_steps, "2501 checkpoints, but the limit is 2500"),
         (lambda job: job.step("", int), "name: must be printable text of 1 to 128 bytes"),

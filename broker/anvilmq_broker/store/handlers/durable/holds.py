@@ -8,8 +8,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import events
+from anvilmq_broker.domain.jobs import checkpoints
 from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.jobs.transitions import requeue
+from anvilmq_broker.domain.messages.checkpoints import Kind
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.handlers.durable import failures
@@ -19,6 +21,7 @@ from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.rows.job_rows import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
+_WORK: Final = (Kind.STEP, Kind.PATCH, *checkpoints.WAITS)
 _MIN_DELAY_MS: Final = 1_000
 _MAX_DELAY_MS: Final = 300_000
 _NO_SUITABLE_WORKER: Final = "the job has taken a patch, and the free workers do not support patches. Start a worker that does."
@@ -75,6 +78,21 @@ def assign(tx: Transaction, heads: Sequence[DeliveryRow], slots: list[Slot]) -> 
         saving.save_all(tx, [Change(before, after, events.Kind.RELEASED) for before, after in held])
         gate.refresh(tx)
     return len(unserved)
+
+
+def waive_history(tx: Transaction, job: Job) -> None:
+    """Let later runs differ from the job's saved work. A run that reaches it still gets its
+    outcome.
+    """
+    waived = []
+    for checkpoint in checkpoint_rows.load(tx.db, [job.number])[job.number]:
+        if checkpoint.kind not in _WORK:
+            continue
+        changed = checkpoints.with_details(checkpoint, abandoned=True)
+        if checkpoint.details.arguments_hash:
+            changed = checkpoints.with_details(changed, arguments_hash=0)
+        waived.append((job.number, changed))
+    checkpoint_rows.put(tx.db, waived)
 
 
 def restart(tx: Transaction, job: Job) -> list[Effect]:

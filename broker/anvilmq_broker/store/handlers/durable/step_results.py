@@ -168,10 +168,10 @@ class _Outcomes:
             case Kind.STEP if stored is not None:
                 return stored
             case Kind.COMPENSATION if stored is not None:
-                return (
-                    stored
-                    if stored.details.turn
-                    else checkpoints.with_details(stored, turn=item.details.turn)
+                return checkpoints.with_details(
+                    stored,
+                    turn=stored.details.turn or item.details.turn,
+                    error=item.details.error or stored.details.error,
                 )
             case Kind.PATCH if stored is not None:
                 return checkpoints.with_details(

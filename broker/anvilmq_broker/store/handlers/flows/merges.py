@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -26,6 +27,11 @@ from anvilmq_broker.store.rows import template_uses
 from anvilmq_broker.store.transaction import Transaction
 
 Nodes = Sequence[NewNode]
+
+_CALLS_REMEDY: Final = (
+    ". Every call counts, even after it has finished. Call one job for each batch of items, "
+    "or add independent jobs in a step"
+)
 
 
 def merge(tx: Transaction, command: MergeFlow) -> Applied:
@@ -58,7 +64,7 @@ def _check_merge(
     tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow
 ) -> Rejection | None:
     """Return the first reason why the command's nodes cannot be attached to the target, or None."""
-    rejection = flow.check_target(target, command) or _check_size(tx, target, command.nodes)
+    rejection = flow.check_target(target, command) or _check_size(tx, target, command)
     if rejection is not None:
         return rejection
     writer.prefetch_receipts([node.job for node in command.nodes])
@@ -108,11 +114,15 @@ def _find_replay(tx: Transaction, target: Job, nodes: Nodes) -> list[JobRef | No
     return [existing.get(index) for index in range(len(nodes))]
 
 
-def _check_size(tx: Transaction, target: Job, nodes: Nodes) -> Rejection | None:
+def _check_size(tx: Transaction, target: Job, command: MergeFlow) -> Rejection | None:
+    nodes = command.nodes
     node_count, deepest = tx.db.run("flow_size", target.flow.number)[0] if target.flow else (1, 1)
     if target.flow and node_count + len(nodes) > tx.limits.max_flow_nodes:
         node_count -= flow_sizes.count_exempt(tx, target.flow.number)
-    return flow.check_size(nodes, tx.limits, target.level or 1, node_count, deepest)
+    rejection = flow.check_size(nodes, tx.limits, target.level or 1, node_count, deepest)
+    if command.call and rejection is not None and rejection.reason == "FLOW_TOO_LARGE":
+        return replace(rejection, message=rejection.message + _CALLS_REMEDY)
+    return rejection
 
 
 def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow) -> Applied:

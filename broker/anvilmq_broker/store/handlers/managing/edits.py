@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import saving
-from anvilmq_broker.store.handlers.durable import suspensions
+from anvilmq_broker.store.handlers.durable import holds, suspensions
 from anvilmq_broker.store.protocol import Administered, Applied, Effect
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.transaction import Transaction
@@ -93,6 +93,8 @@ def promote_job(tx: Transaction, command: PromoteJob) -> Applied:
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
     state = view.effective_state(job.state, job.run_at_ms, tx.now_ms)
+    if command.continue_held:
+        return _continue_held(tx, job, state)
     if state is not State.DELAYED:
         reported = view.with_ordering_delay(
             job, tx.controls(tx.get_or_create_queue(job.queue)).settings
@@ -104,6 +106,16 @@ def promote_job(tx: Transaction, command: PromoteJob) -> Applied:
     # wait.
     suspensions.end_timers(tx, [job], sleeps=True)
     return Applied(Done(), [*promote_all(tx, [job]), Administered(job.queue, "promote", 1)])
+
+
+def _continue_held(tx: Transaction, job: Job, state: State) -> Applied:
+    """Let a held job run without reaching its saved work (rule 10.11)."""
+    if not job.on_hold:
+        return Applied(rejections.job_state(replace(job, state=state), "held jobs"), [])
+    holds.waive_history(tx, job)
+    # A held job is tried again from time to time, so it may already be waiting or running.
+    effects = promote_all(tx, [job]) if state is State.DELAYED else []
+    return Applied(Done(), [*effects, Administered(job.queue, "promote", 1)])
 
 
 def promote_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:

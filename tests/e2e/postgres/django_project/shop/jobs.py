@@ -49,41 +49,14 @@ async def reconnect_async(job, args: None) -> int:
 
 
 @app.job(queue="audits", max_attempts=1)
-def two_steps(job, first_statement: str) -> int:
-    with transaction.atomic():
-        job.step_sync("first", insert, job)
-        return job.step_sync(TWO_TRIES, transaction.atomic(insert), job, first_statement)
-
-
-@app.job(queue="audits", attempt_timeout="5m")
-def suspend_in_transaction(job, cause: str) -> None:
-    with transaction.atomic():
-        job.step_sync("first", insert, job)
-        if cause == "backoff":
-            job.step_sync(TWO_TRIES, transaction.atomic(insert), job, "SELECT 1 / 0")
-        else:
-            job.sleep_sync("pause", "10ms")
+def own_transaction(job, first_statement: str) -> int:
+    return job.step_sync(TWO_TRIES, transaction.atomic(insert), job, first_statement)
 
 
 @app.job(queue="audits", max_attempts=1)
-def suspend_after_raw_sql(job, statement: str) -> None:
-    with transaction.atomic(), connection.cursor() as cursor:
-        job.step_sync("raw", lambda: bool(cursor.execute(statement)))
-        job.sleep_sync("pause", "10ms")
-
-
-@app.job(queue="audits", max_attempts=1)
-def suspend_without_loss(job, args: None) -> int:
-    for rolled_back in (True, False):
-        with transaction.atomic():
-            job.step_sync(f"insert-{rolled_back}", insert, job)
-            transaction.set_rollback(rolled_back)
-    job.step_sync("own transaction", transaction.atomic(insert), job)
+def step_in_transaction(job, args: None) -> None:
     with transaction.atomic():
-        job.step_sync("no query", str)
-        job.step_sync("read", transaction.atomic(Order.objects.count))
-        job.sleep_sync("pause", "10ms")
-    return Order.objects.count()
+        job.step_sync("first", insert, job)
 
 
 def place_orders():

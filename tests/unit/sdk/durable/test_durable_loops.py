@@ -1,0 +1,282 @@
+"""Loops whose items change their order or disappear between the runs of a durable handler."""
+
+import asyncio
+import dataclasses
+import functools
+import itertools
+import pathlib
+import uuid
+
+import pydantic
+import pytest
+
+from anvilmq import Anvil, Fail, Job, errors, fixed
+from anvilmq.admin import Admin
+from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
+from tests.support.rules import rule
+from tests.unit.sdk.durable.deployment import Deployment, saving_as_previous_release
+
+
+@pytest.fixture
+def shop():
+    return Deployment()
+
+
+@dataclasses.dataclass
+class Reader:
+    address: str
+
+
+class Customer(pydantic.BaseModel):
+    address: str
+
+
+ITEMS = {
+    "text": str,
+    "long text": lambda key: "x" * 100_000 + key,
+    "path": pathlib.Path,
+    "dict": lambda key: {"reader": [key]},
+    "dataclass": Reader,
+    "model": lambda key: Customer(address=key),
+}
+
+
+def numbered_loop(shop, orders, to_item=str):
+    """Return a handler that mails two readers, waits, and mails the rest."""
+
+    async def announce(job: Job) -> None:
+        for index, key in enumerate(orders[shop.version - 1]):
+            if index == 2:
+                await job.wait_for_signal("go")
+            await job.step(
+                f"mail-{index}", lambda _, key=key: shop.effects.append(key), to_item(key)
+            )
+
+    return announce
+
+
+@rule("10.13")
+@pytest.mark.parametrize("kind", ITEMS)
+async def test_job_is_held_if_two_saved_steps_swap_their_arguments(shop, kind):
+    async with shop.started(numbered_loop(shop, ["abcd", "bacd"], ITEMS[kind])) as handle:
+        reason = await shop.resume(handle, 2)
+        assert "'mail-1' has the arguments that an earlier run gave to 'mail-0'" in reason
+        assert shop.effects == ["a", "b"]
+
+
+@pytest.mark.parametrize("order", ["".join(keys) for keys in itertools.permutations("abcd")])
+async def test_no_order_of_a_numbered_loop_repeats_or_skips_an_item(shop, order):
+    async with shop.started(numbered_loop(shop, ["abcd", order])) as handle:
+        await shop.resume(handle, 2)
+        assert len(set(shop.effects)) == len(shop.effects)
+        assert await handle.state() == ("completed" if order.startswith("ab") else "delayed")
+
+
+async def test_held_loop_continues_when_its_order_is_restored(shop):
+    async with shop.started(numbered_loop(shop, ["abcd", "cdab"])) as handle:
+        assert await shop.resume(handle, 2)
+        shop.version = 1
+        await shop.env.advance("5m")
+        assert (await handle.state(), shop.effects) == ("completed", list("abcd"))
+
+
+async def test_held_loop_can_be_continued_in_its_new_order(shop):
+    async with shop.started(numbered_loop(shop, ["abcd", "bacd"])) as handle:
+        assert f"`anvilmq job continue {handle.id}`" in await shop.resume(handle, 2)
+        await shop.continue_held(handle)
+        assert (await handle.state(), shop.effects) == ("completed", list("abcd"))
+
+
+async def test_job_is_held_if_an_item_takes_the_saved_failure_of_another(shop):
+    def mail(reader):
+        if reader == "a":
+            raise Fail("no such mailbox")
+        shop.effects.append(reader)
+
+    async def announce(job: Job) -> None:
+        for index, reader in enumerate("ab" if shop.version == 1 else "ba"):
+            await asyncio.gather(job.step(f"mail-{index}", mail, reader), return_exceptions=True)
+        await job.wait_for_signal("go")
+
+    async with shop.started(announce) as handle:
+        assert "has the arguments" in await shop.resume(handle, 2)
+
+
+async def test_job_is_held_if_two_calls_swap_their_payloads(shop):
+    @shop.app.job(queue="pages")
+    async def read(page: str) -> str:
+        return page
+
+    async def ingest(job: Job) -> None:
+        pages = "ab" if shop.version == 1 else "ba"
+        await asyncio.gather(
+            *(job.call(f"page-{index}", read.spec(page)) for index, page in enumerate(pages))
+        )
+        await job.wait_for_signal("go")
+
+    async with shop.started(ingest) as handle:
+        assert "'page-1' has the arguments" in await shop.resume(handle, 2)
+
+
+async def test_arguments_may_differ_in_each_run(shop):
+    cycle = []
+    cycle.append(cycle)
+
+    def poll(*arguments):
+        shop.effects.append("poll")
+
+    async def watch(job: Job) -> None:
+        for index in range(3):
+            # Two runs in a row have the same day, so old steps get the arguments of a newer one.
+            await job.step(f"poll-{index}", poll, shop.env.now.date())
+            await job.step(f"trace-{index}", poll, uuid.uuid4(), job, cycle, "\ud800")
+            await job.step(f"partial-{index}", functools.partial(poll, object()))
+            await job.sleep(f"short-{index}", "1s")
+            await job.sleep(f"long-{index}", "1d")
+
+    async with shop.started(watch) as handle:
+        for _ in range(3):
+            await shop.env.advance("1s")
+            await shop.env.advance("1d")
+        assert (await handle.state(), len(shop.effects)) == ("completed", 9)
+
+
+async def test_hash_does_not_consume_an_iterator(shop):
+    async def total(job: Job) -> int:
+        return await job.step("total", sum, iter([1, 2, 3]))
+
+    async with shop.started(total) as handle:
+        assert await handle.result() == 6
+
+
+async def test_closures_are_matched_by_name_alone(shop):
+    async def announce(job: Job) -> None:
+        for index, reader in enumerate("ab" if shop.version == 1 else "ba"):
+            await job.step(f"mail-{index}", lambda: shop.effects.append(reader))  # noqa: B023
+        await job.wait_for_signal("go")
+
+    async with shop.started(announce) as handle:
+        assert await shop.resume(handle, 2) == ""
+        assert await handle.state() == "completed"
+
+
+async def test_older_checkpoints_are_matched_by_name_alone(shop):
+    with saving_as_previous_release():
+        async with shop.started(numbered_loop(shop, ["abcd", "bacd"])) as handle:
+            await shop.resume(handle, 2)
+            assert (await handle.state(), shop.effects) == ("completed", list("abcd"))
+
+
+async def test_moved_item_is_only_a_warning_without_strict(shop, caplog):
+    async with shop.started(numbered_loop(shop, ["abcd", "bacd"]), strict=False) as handle:
+        await shop.resume(handle, 2)
+        assert await handle.state() == "completed"
+        assert "'mail-1' has the arguments" in caplog.text
+
+
+async def test_app_with_a_codec_saves_no_hash_of_its_secrets(shop):
+    class Reversed:
+        def encode(self, data, content_type):
+            return data[::-1], content_type
+
+        decode = encode
+
+    shop.app = Anvil(codec=Reversed())
+    async with shop.started(numbered_loop(shop, ["abcd"])) as handle:
+        admin = Admin(shop.app.client.transport())
+        job = (await admin.get_job(GetJobRequest(job_id=handle.id))).job
+        assert [checkpoint.arguments_hash for checkpoint in job.checkpoints] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("kind", [set, frozenset])
+async def test_set_from_a_step_is_sorted_and_otherwise_an_ordinary_set(shop, kind):
+    def readers() -> kind[str]:
+        return kind("hgfedcba")
+
+    async def announce(job: Job) -> None:
+        shop.effects.append(await job.step("readers", readers))
+
+    async with shop.started(announce):
+        (result,) = shop.effects
+        assert list(result) == list("abcdefgh")
+        assert isinstance(result, kind)
+        assert result == kind("abcdefgh")
+
+
+async def test_loop_over_the_result_of_asyncio_wait_is_not_held(shop):
+    async def announce(job: Job) -> None:
+        lookups = [asyncio.create_task(job.step(f"find-{key}", str, key)) for key in "abcdefgh"]
+        done, _ = await asyncio.wait(lookups)
+        for lookup in done:
+            await shop.step(job, lookup.result())
+            await job.sleep(f"after-{lookup.result()}", "1s")
+
+    async with shop.started(announce) as handle:
+        await shop.env.advance("9s")
+        assert (await handle.state(), sorted(shop.effects)) == ("completed", list("abcdefgh"))
+
+
+@rule("10.11")
+async def test_loop_over_rows_that_are_read_outside_a_step_is_held_until_it_is_continued(shop):
+    def send(row):
+        if row == "c" and shop.version == 1:
+            shop.version = 2
+            raise ConnectionError
+        shop.effects.append(row)
+
+    async def send_unsent(job: Job) -> None:
+        for row in [row for row in "abcde" if row not in shop.effects]:
+            await job.step(f"send-{row}", send, row)
+            job.progress(row)
+
+    async with shop.started(send_unsent, max_attempts=2, backoff=fixed("1s")) as handle:
+        await shop.env.advance("1d")
+        reason = await shop.held_reason()
+        assert "the code has changed" in reason
+        assert "data that it reads outside a step" in reason
+        assert f"`anvilmq job continue {handle.id}`" in reason
+        await shop.continue_held(handle)
+        assert (await handle.state(), shop.effects) == ("completed", list("abcde"))
+        assert (await handle.info()).progress == "e"
+
+
+async def test_continued_job_keeps_its_results_and_its_sleep(shop):
+    async def order(job: Job) -> None:
+        if "charge" not in shop.effects:
+            await shop.step(job, "charge")
+        await shop.step(job, "confirm")
+        await asyncio.gather(job.wait_for_signal("go"), job.sleep("cooling-off", "1d"))
+        await shop.step(job, "ship")
+
+    async with shop.started(order) as handle:
+        assert await shop.resume(handle, 1)
+        await shop.continue_held(handle)
+        assert (await shop.held_reason(), shop.effects) == ("", ["charge", "confirm"])
+        with pytest.raises(errors.JobStateConflict, match="only to held jobs"):
+            await shop.continue_held(handle)
+        await shop.env.advance("1d")
+        assert shop.effects == ["charge", "confirm", "ship"]
+
+
+async def test_renamed_step_does_not_repeat_unless_the_job_is_continued(shop):
+    async def order(job: Job) -> None:
+        await job.step(f"charge-{shop.version}", shop.effects.append, "charge")
+        await job.wait_for_signal("go")
+
+    async with shop.started(order) as handle:
+        await shop.resume(handle, 2)
+        await shop.env.advance("2d")
+        assert shop.effects == ["charge"]
+        await shop.continue_held(handle)
+        assert shop.effects == ["charge", "charge"]
+
+
+async def test_too_many_calls_name_the_alternative(shop):
+    page = shop.app.ref("pages", "read")
+
+    async def ingest(job: Job) -> None:
+        await asyncio.gather(*(job.call(f"page-{key}", page.spec(key)) for key in range(1_000)))
+
+    async with shop.started(ingest) as handle:
+        with pytest.raises(errors.JobFailed, match="Call one job for each batch of items"):
+            await handle.result()
