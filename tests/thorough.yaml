@@ -25,6 +25,11 @@ processes:
       ARGS="$(echo tests/e2e/processes/{test_kill,test_group_kills,durable/test_{durable,message}_kills}.py)"
     - make -k e2e-data e2e-go
 
+values:
+  tests: 3,000 generated types, whose values are sent on every route
+  run:
+    - ANVILMQ_TEST_TYPES=3000 make unit ARGS=tests/unit/sdk/test_generated_values.py
+
 simulation:
   tests: 1,000 histories that mix every feature of the broker
   needs: [micromamba]

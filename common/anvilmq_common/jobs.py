@@ -10,6 +10,8 @@ UNAVAILABLE: Final = "text/vnd.anvilmq.unavailable"
 """The content type of a result that was lost or truncated, or that a loop could not build. The
 result is the reason.
 """
+UNSET_MARK: Final = b'"\t:'
+"""In JSON, ends the key of a pydantic field that was not set. The tab is only whitespace."""
 SLOT_HEADER_PREFIX: Final = "anvilmq-slot-"
 SLOT_DIGEST_LENGTH: Final = 32
 """A step's header names the slot of its run with this prefix and this many hexadecimal digits (rule

@@ -15,11 +15,12 @@ from typing import Any, Final, Protocol, cast
 import msgspec
 
 from anvilmq import errors
-from anvilmq._codec import decoders, models
-from anvilmq_common.jobs import UNAVAILABLE
+from anvilmq._codec import declared_types, decoders, models, unset_fields
+from anvilmq_common.jobs import UNAVAILABLE, UNSET_MARK
 
 JSON: Final = "application/json"
 BINARY: Final = "application/octet-stream"
+_TAB: Final = ord("\t")
 
 
 class UnavailableResult(bytes):
@@ -75,10 +76,10 @@ def decode[T](data: bytes, content_type: str, type_: type[T], codec: Codec | Non
             data, content_type = codec.decode(data, content_type)
         except ValueError as error:
             raise errors.PayloadInvalid("$", str(error)) from error
-    if type_ is bytes:
+    if declared_types.expand(type_) is bytes:
         return cast("T", data)
     if content_type == BINARY:
-        for member in decoders.union_members(type_) or (type_,):
+        for member in declared_types.plain_members(type_):
             if member in (Any, object, bytes, bytearray):
                 return cast("T", bytearray(data) if member is bytearray else data)
     if content_type not in {"", JSON} and not content_type.startswith(f"{JSON};"):
@@ -113,7 +114,11 @@ _ENCODER: Final = msgspec.json.Encoder(enc_hook=encode_custom)
 
 def _decode_json(data: bytes, type_: Any) -> Any:
     try:
-        return decoders.decoder(type_)(data or b"null")
+        decoder = decoders.document_decoder(type_)
+        # Looking for one byte is much faster than looking for the whole mark.
+        if _TAB in data and UNSET_MARK in data:
+            return unset_fields.decode(data, decoder)
+        return decoder(data or b"null")
     except msgspec.ValidationError as error:
         path, message = _split_error_path(str(error))
         if not data:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import logging
+import types
 import typing
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 
 from anvilmq import _codec, errors
-from anvilmq._codec import decoders, differences
+from anvilmq._codec import declared_types, decoders, differences
 from anvilmq._codec.differences import Difference, Kind
+
+_PLAIN_TYPES: Final = (Any, object, types.UnionType, type(None), bool, int, float, str, list, dict)
 
 _log = logging.getLogger("anvilmq.payloads")
 
@@ -21,14 +23,14 @@ _log = logging.getLogger("anvilmq.payloads")
 class CheckedEncoder:
     """Encodes either the payloads or the results of one job type.
 
-    A value is always rejected if encoding would lose information. Existing programs may rely on
-    other conversions, such as a tuple that arrives as a list, so those are rejected only in strict
-    mode and are otherwise logged once.
+    A value is rejected if encoding would lose information, or if it has its declared type and would
+    still change. Where no type is declared, the receiver gets plain JSON, such as a list for a
+    tuple. Those conversions are rejected only in strict mode, and are otherwise logged once.
     """
 
     def __init__(
         self,
-        role: Literal["payload", "result"],
+        role: Literal["payload", "result", "step"],
         job_name: str,
         annotation: Callable[[], Any],
         *,
@@ -67,20 +69,16 @@ class CheckedEncoder:
 
     @functools.cached_property
     def _decode(self) -> decoders.Decoder:
-        return decoders.decoder(self._annotation)
+        return decoders.document_decoder(self._annotation)
 
     @functools.cached_property
-    def _union_members(self) -> list[Any]:
-        """The members of every union in the annotation, at any depth."""
-        members: list[Any] = []
-        annotations = [self._annotation]
-        for annotation in annotations:
-            members += decoders.union_members(annotation)
-            children = [*typing.get_args(annotation), getattr(annotation, "__value__", Any)]
-            with contextlib.suppress(NameError):
-                children += decoders.field_types(annotation).values()
-            annotations += [child for child in children if child not in annotations]
-        return members
+    def _is_untyped(self) -> bool:
+        """Whether the annotation declares nothing that plain JSON could differ from."""
+        parts = (self._annotation, *declared_types.parts(self._annotation))
+        return all(
+            declared_types.is_alias(part) or declared_types.class_of(part) in _PLAIN_TYPES
+            for part in parts
+        )
 
     def _matches(self, value: object, data: bytes) -> bool:
         received = self._decode(data)
@@ -106,13 +104,14 @@ class CheckedEncoder:
                 else errors.PayloadInvalid("$", repr(error))
             )
             received = _codec.decode(data, content_type, typing.cast("type[Any]", Any))
+        declared = [annotation] if failure is None else []
         try:
-            changes = list(differences.find(value, received))
+            changes = list(differences.find(value, received, declared))
         except RecursionError as error:
             raise errors.PayloadInvalid("$", "the value is nested too deeply") from error
         for change in changes:
             self._reject_loss(change, data)
-        self._expects_conversion = not self.strict
+        self._expects_conversion = not self.strict and (self._role == "result" or self._is_untyped)
         if failure is not None:
             is_declared_model = type(value) is annotation and hasattr(value, "model_validate")
             if self.strict or (is_declared_model and self._role == "payload"):
@@ -132,16 +131,24 @@ class CheckedEncoder:
             change.kind is Kind.NOT_FINITE and b"null" in data
         ):
             raise errors.PayloadInvalid(change.path, change.message)
-        if change.kind is Kind.CLASS and change.sent_type in self._union_members:
+        if change.kind is Kind.CLASS and change.is_declared:
             remedy = "Add a Literal field that distinguishes the members of the union"
-            raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
-        # A result only gets a warning, because the work that produced it is done.
-        if change.kind is Kind.CLASS and self._role == "payload":
-            remedy = "Declare its class in the handler's annotation, or convert it"
-            raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
+        elif self._role == "result":
+            return  # Rejecting it would fail a job whose work is done.
+        elif change.kind is Kind.CLASS:
+            remedy = "Declare its class in the annotation, or convert it"
+        elif change.is_declared:
+            remedy = (
+                "Declare types that JSON can tell apart, and use validators that accept their own "
+                "output unchanged"
+            )
+        else:
+            return
+        raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
 
 
 @functools.lru_cache(maxsize=1_024)
 def _warn_once(role: str, job_name: str, message: str) -> None:
     remedy = "Use Anvil(strict_payloads=True) to locate and reject such values."
-    _log.warning("payload_changed: in the %s of %s, %s. %s", role, job_name, message, remedy)
+    subject = "result" if role == "step" else role
+    _log.warning("payload_changed: in the %s of %s, %s. %s", subject, job_name, message, remedy)

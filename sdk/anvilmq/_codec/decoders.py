@@ -1,13 +1,13 @@
 """Builds a JSON decoder for a type annotation.
 
-msgspec rejects a union of several classes anywhere in an annotation. Each such union, and each
-class that contains one, is replaced by a placeholder type that is decoded separately.
+msgspec rejects a union of several classes anywhere in an annotation, and overflows the stack on a
+recursive alias. Each such type, and each class that contains one, is replaced by a placeholder type
+that is decoded separately.
 """
 
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import functools
 import types
 import typing
@@ -16,7 +16,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from anvilmq._codec import models, type_hints
+from anvilmq._codec import declared_types, models, type_hints
 
 Decoder = Callable[[bytes], Any]
 
@@ -32,6 +32,19 @@ class _Placeholder(type):
 
 
 @functools.lru_cache(maxsize=1_024)
+def document_decoder(annotation: Any) -> Decoder:
+    """Return the decoder of a whole payload or result."""
+    whole = decoder(annotation)
+    members = declared_types.members(annotation)
+    if members == [bytes]:
+        return bytes
+    if bytes in members and str in members:
+        # Bytes are not sent as JSON, so a string must not be taken for their Base64 form.
+        return decoder(_union([member for member in members if member is not bytes]))
+    return whole
+
+
+@functools.lru_cache(maxsize=1_024)
 def decoder(annotation: Any) -> Decoder:
     """Return a cached decoder. Creating one costs about as much as using it 100 times."""
     try:
@@ -40,61 +53,46 @@ def decoder(annotation: Any) -> Decoder:
         raise type_hints.unresolved_error(f"a field in {annotation}", error) from error
     except TypeError:
         origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
-        if origin is Annotated and models.contains_model(annotation):
+        if isinstance(annotation, (typing.ForwardRef, str)):
+            # An alias without the `type` statement refers to itself by a name, but not to a module.
+            return decoder(Any)
+        if origin is Annotated and declared_types.contains_model(annotation):
             return models.decoder(annotation)
         if origin is Annotated:
             return decoder(arguments[0])
-        if union_members(annotation):
+        if isinstance(annotation, types.UnionType):
             return _union_decoder(annotation)
-        if hasattr(annotation, "__value__"):  # An alias defined with the `type` statement.
-            return decoder(annotation.__value__)
-        if field_types(annotation):
+        if declared_types.is_alias(annotation):
+            return decoder(declared_types.expand(annotation))
+        if declared_types.field_types(annotation):
             return _class_decoder(annotation)
+        if origin is typing.Literal:
+            return _literal_decoder(arguments)
         if origin is not None:
-            return _msgspec_decoder(origin[tuple(map(_supported, arguments))])
+            supported = origin[tuple(map(_supported, arguments))]
+            return msgspec.json.Decoder(supported, dec_hook=_decode_custom).decode
         raise
 
 
-def union_members(annotation: Any) -> tuple[Any, ...]:
-    """Return the members of a union, or an empty tuple for any other annotation."""
-    return typing.get_args(annotation) if isinstance(annotation, types.UnionType) else ()
-
-
-def field_types(annotation: Any) -> dict[str, Any]:
-    """Return the annotations of a class's fields, or an empty dict if the annotation is not a class
-    with fields.
-    """
-    cls: Any = typing.get_origin(annotation) or annotation
-    if not isinstance(cls, type):
-        return {}
-    if issubclass(cls, msgspec.Struct):
-        return {field.name: field.type for field in msgspec.structs.fields(annotation)}
-    if hasattr(cls, "model_fields"):
-        return {name: field.annotation for name, field in cls.model_fields.items()}
-    if not (dataclasses.is_dataclass(cls) or issubclass(cls, (dict, tuple))):
-        return {}
-    hints = typing.get_type_hints(cls, include_extras=not issubclass(cls, dict))
-    names = (
-        [field.name for field in dataclasses.fields(cls)]
-        if dataclasses.is_dataclass(cls)
-        else list(hints)
-    )
-    variables = dict(
-        zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False)
-    )
-    return {name: _substitute(hints[name], variables) for name in names}
-
-
-def _substitute(annotation: Any, variables: dict[Any, Any]) -> Any:
-    if isinstance(annotation, typing.TypeVar):
-        return variables.get(annotation, annotation)
-    if typing.get_origin(annotation) and (parameters := getattr(annotation, "__parameters__", ())):
-        return annotation[tuple(variables.get(parameter, parameter) for parameter in parameters)]
-    return annotation
+def _union(members: list[Any]) -> Any:
+    return typing.Union[tuple(members)]  # noqa: UP007 - the number of members varies
 
 
 def _msgspec_decoder(annotation: Any) -> Decoder:
+    """Return msgspec's own decoder, or raise TypeError if it does not support the annotation."""
+    for part in (annotation, *declared_types.parts(annotation)):
+        if isinstance(part, (typing.ForwardRef, str)) or _is_unsupported_alias(part):
+            raise TypeError(f"msgspec does not support {part}")
     return msgspec.json.Decoder(annotation, dec_hook=_decode_custom).decode
+
+
+def _is_unsupported_alias(annotation: Any) -> bool:
+    if not declared_types.is_alias(annotation):
+        return False
+    if len(typing.get_args(annotation)) > 1:
+        return True  # msgspec binds them in the order of their use, and not of their declaration.
+    # msgspec supports recursion only if it passes through a class.
+    return annotation in declared_types.parts(annotation, into_classes=False)
 
 
 def _decode_custom(cls: type, value: object) -> object:
@@ -119,28 +117,62 @@ def _supported(annotation: Any) -> Any:
     return annotation
 
 
+def _literal_decoder(options: tuple[Any, ...]) -> Decoder:
+    """Decode a Literal with options that msgspec does not support, such as members of an enum."""
+    by_json = {msgspec.json.encode(option): option for option in options}
+
+    def decode(data: bytes) -> Any:
+        try:
+            return by_json[msgspec.json.encode(msgspec.json.decode(data))]
+        except KeyError:
+            raise ValueError(f"expected one of {', '.join(map(repr, options))}") from None
+
+    return decode
+
+
 def _union_decoder(union: Any) -> Decoder:
-    if models.contains_model(union):
+    members = [
+        member for member in declared_types.members(union) if member is not msgspec.UnsetType
+    ]
+    if any(map(declared_types.contains_model, members)):
         # Prefer pydantic, which picks the best-matching union member. It raises for members such as
         # msgspec structs.
         with contextlib.suppress(TypeError, RuntimeError):
             return models.decoder(union)
-    members = [member for member in union_members(union) if member is not msgspec.UnsetType]
-    # Unknown fields are ignored, so a member with few fields would also accept the data of a larger
-    # one.
-    fields = {member: field_types(member).keys() for member in members}
+    candidates = [_Member(member) for member in members]
 
     def decode(data: bytes) -> Any:
         value, failures = msgspec.json.decode(data), []
-        keys = value.keys() if isinstance(value, dict) else set()
-        for member in sorted(members, key=lambda member: len(fields[member] ^ keys)):
+        for candidate in sorted(candidates, key=lambda candidate: candidate.distance(value)):
             try:
-                return decoder(member)(data)
+                return decoder(candidate.annotation)(data)
             except (ValueError, msgspec.ValidationError) as error:
                 failures.append(str(error))
         raise ValueError(f"no member of the union matches ({'; '.join(failures)})")
 
     return decode
+
+
+class _Member:
+    """One member of a union."""
+
+    def __init__(self, annotation: Any) -> None:
+        self.annotation = annotation
+        [self._plain, *_] = declared_types.plain_members(annotation)
+        cls = declared_types.class_of(self._plain)
+        renamed = getattr(cls, "__struct_encode_fields__", None)
+        self._keys = set(renamed or declared_types.field_types(self._plain))
+
+    def distance(self, value: object) -> tuple[int, int]:
+        """Return how badly the member fits a JSON value. The best member is tried first."""
+        if isinstance(value, dict):
+            # Unknown fields are ignored, so a member with few fields would also accept the data of
+            # a larger one.
+            return len(value.keys() - self._keys), len(self._keys - value.keys())
+        if isinstance(value, (int, float)):
+            # `float` and `Decimal` also accept an integer.
+            return 0, type(value) is not self._plain
+        return 0, len(self._keys)
 
 
 def _class_decoder(annotation: Any) -> Decoder:
@@ -154,7 +186,7 @@ def _class_decoder(annotation: Any) -> Decoder:
     required = getattr(cls, "__required_keys__", ())
     fields = [
         (name, _supported(hint), msgspec.NODEFAULT if name in required else msgspec.UNSET)
-        for name, hint in field_types(annotation).items()
+        for name, hint in declared_types.field_types(annotation).items()
     ]
     decode_fields = _msgspec_decoder(
         msgspec.defstruct(cls.__name__, fields, kw_only=True, **options)

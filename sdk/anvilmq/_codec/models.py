@@ -6,22 +6,26 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import typing
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
 
+from anvilmq._codec import unset_fields
+
 _SECRET_MASK: Final = b'"**********"'
 
 
-def contains_model(annotation: object) -> bool:
-    return hasattr(annotation, "__pydantic_validator__") or any(
-        map(contains_model, typing.get_args(annotation))
-    )
-
-
 def encode(model: Any) -> bytes:
+    """Serialize a model, and mark its unset fields."""
+    data = _serialize(model)
+    try:
+        return unset_fields.mark(model, data)
+    except msgspec.DecodeError:
+        return data  # Pydantic can be configured to write NaN, which the receiver reports.
+
+
+def _serialize(model: Any) -> bytes:
     """Serialize a model in a form that decodes to an equal model.
 
     The model's default JSON is preferred, because other consumers expect it and the broker compares
@@ -49,13 +53,23 @@ def encode(model: Any) -> bytes:
     for data in candidates:
         # Validators and __eq__ are user code and can raise anything.
         with contextlib.suppress(Exception):
-            decoded = validate(type(model), msgspec.json.decode(data))
+            decoded = _read_back(model, data)
             readable.append(data)
             if decoded == model:
                 return data
     # No encoding gave an equal model, which is normal with excluded fields, private attributes or
     # validators that transform their input. Use the first one that can be decoded.
     return readable[0] if readable else default
+
+
+def _read_back(model: Any, data: bytes) -> object:
+    def decode(candidate: bytes) -> object:
+        return validate(type(model), msgspec.json.decode(candidate))
+
+    try:
+        return decode(data)
+    except ValueError:
+        return unset_fields.decode(unset_fields.mark(model, data), decode)
 
 
 def validate(model_type: Any, value: object) -> object:

@@ -10,6 +10,8 @@ from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
+from anvilmq._codec import declared_types
+
 
 def signature(fn: Callable[..., Any]) -> inspect.Signature:
     # The default format evaluates every annotation.
@@ -38,7 +40,8 @@ def resolve(fn: Callable[..., Any], name: str, owner: str) -> Any:
     }
     holder = types.SimpleNamespace(__annotations__={name: annotation})
     try:
-        return typing.get_type_hints(holder, namespace, type_parameters)[name]
+        resolved = typing.get_type_hints(holder, namespace, type_parameters)[name]
+        return declared_types.expand(resolved)
     except (NameError, AttributeError, SyntaxError) as error:
         raise unresolved_error(owner, error) from error
 

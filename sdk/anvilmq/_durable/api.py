@@ -71,7 +71,9 @@ class DurableCalls:
         Raises:
             StepFailed: The step failed with an exception that cannot be rebuilt in later runs.
             ValueError: The name is invalid, or this run has already used it.
-            PayloadInvalid: The result cannot be encoded, or does not match the annotation.
+            PayloadInvalid: The result cannot be encoded, or does not match the annotation. Only
+                nested steps and handlers with `strict=False` get this error. Otherwise the job is
+                held, and the step does not run again.
             PayloadTooLarge: The result exceeds 256 KiB.
             CheckpointLimit: The job has reached 2,500 checkpoints or 2 MiB.
         """

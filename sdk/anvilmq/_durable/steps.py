@@ -9,18 +9,13 @@ import functools
 import inspect
 import logging
 import time
-import uuid
-import weakref
 import zlib
 from collections.abc import Callable, Generator, Iterator
 from concurrent import futures
-from datetime import date
 from typing import Any, Final, NamedTuple, cast
 
-from anvilmq import durations, errors, options, outcomes
-from anvilmq._codec import type_hints
-from anvilmq._codec.checked import CheckedEncoder
-from anvilmq._durable import arguments, saved_failures
+from anvilmq import durations, options, outcomes
+from anvilmq._durable import arguments, saved_failures, step_types, step_values
 from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.run import LAST_TRY_NEXT, Run
 from anvilmq._jobs import error_reports
@@ -34,12 +29,9 @@ from anvilmq.options import StepOptions
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
-MAX_VALUE_BYTES: Final = 256 << 10
 MAX_HELD_BACKOFF_MS: Final = 2_000
 """A longer backoff suspends the job instead of holding its worker slot."""
 _MIN_EXTENSION_S: Final = 0.1
-_JSON_TYPES: Final = (type(None), bool, int, float, str, list, tuple, dict)
-_RETURN_TYPES: Final[weakref.WeakKeyDictionary[Any, Any]] = weakref.WeakKeyDictionary()
 
 _log: Final = logging.getLogger("anvilmq.worker")
 
@@ -63,7 +55,7 @@ class Step:
         self._run, self._replay = run, run.replay
         self._options = step if isinstance(step, StepOptions) else StepOptions(step)
         self._name = name = self._options.name
-        self._result_type = run.checked(_return_type, fn, args, name)
+        self._result_type = run.checked(step_types.return_type, fn, args, kwargs, name)
         self._call = functools.partial(fn, *args, **kwargs)
         self._after_turn = run.reserve("step", name)
         self._failure_name = _failure_name(name, run.rounds.get(name, 0))
@@ -92,7 +84,7 @@ class Step:
         saved: types.Checkpoint | wire.StepResult | None = replay.find(
             types.CHECKPOINT_KIND_STEP, name
         )
-        subject, is_first = f"the result of step {name!r}", saved is None
+        is_first = saved is None
         if saved is not None:
             yield from replay.receive_turn(saved.turn)
         elif failure is not None and failure.status == types.CHECKPOINT_STATUS_PENDING:
@@ -100,8 +92,8 @@ class Step:
         else:
             saved = yield from self._try_until_done(failure.tries if failure else 0)
         return (
-            yield from run.decode_result(
-                subject, saved.value, saved.content_type, self._result_type, is_first=is_first
+            yield from step_values.decode(
+                run, name, saved, self._result_type, is_first=is_first, is_nested=self._is_nested
             )
         )
 
@@ -181,28 +173,9 @@ class Step:
                 IN_STEP.reset(token)
 
     def _encode(self, record: wire.StepResult, value: object) -> None:
-        run, name, result_type = self._run, self._name, self._result_type
-        encoder = CheckedEncoder(
-            "result", f"a step of {run.attempt.delivery.name}", lambda: result_type, strict=False
+        record.value, record.content_type = step_values.encode(
+            self._run, self._name, value, self._result_type, is_nested=self._is_nested
         )
-        try:
-            data, content_type = encoder.encode(value, run.attempt.definition.app.codec)
-        except errors.PayloadInvalid as error:
-            message = f"the result of step {name!r}: {error.message}"
-            raise run.permanent(errors.PayloadInvalid(error.path, message)) from error
-        if len(data) > MAX_VALUE_BYTES:
-            message = f"the result of step {name!r} is {len(data)} bytes, but the limit is {MAX_VALUE_BYTES}."
-            raise run.permanent(
-                errors.PayloadTooLarge(f"{message} Store it elsewhere and return a reference.")
-            )
-        record.value, record.content_type = data, content_type
-        if result_type is Any and not isinstance(value, _JSON_TYPES):
-            decoded = run.decode(f"the result of step {name!r}", data, content_type, Any)
-            if not isinstance(decoded, type(value)):
-                run.warn(
-                    f"step {name!r} returned {type(value).__name__}, which the handler receives as "
-                    f"{type(decoded).__name__}. To keep the type, use a function with a return annotation."
-                )
 
     def _owned(self, error: BaseException) -> BaseException | None:
         """Return the error if it counts as a failed try of this step."""
@@ -438,39 +411,3 @@ def _failure_name(name: str, earlier_failures: int) -> str:
         else f"{encoded[:100].decode(errors='ignore')}~{zlib.crc32(encoded):08x}"
     )
     return f"{stem} (round {earlier_failures + 1})"
-
-
-def _return_type(fn: Callable[..., Any], args: tuple[Any, ...], step: str) -> Any:
-    """Return the type that a step's saved result is decoded to."""
-    if not callable(fn):
-        if inspect.iscoroutine(fn):
-            fn.close()
-        raise TypeError(
-            f"step {step!r} needs a function, got {type(fn).__name__}. Write job.step(name, fn, *args)."
-        )
-    if isinstance(fn, functools.partial) and not fn.keywords:
-        return _return_type(fn.func, (*fn.args, *args), step)
-    if fn is asyncio.to_thread and args:
-        return _return_type(args[0], args[1:], step)
-    if isinstance(fn, type):
-        return fn
-    # The standard library has no annotations, and these are the values that handlers most often
-    # need to keep.
-    if any(fn is generate for generate in (uuid.uuid1, uuid.uuid4)):
-        return uuid.UUID
-    if (
-        isinstance(owner := getattr(fn, "__self__", None), type)
-        and issubclass(owner, date)
-        and inspect.isbuiltin(fn)
-    ):
-        return owner
-    function = getattr(fn, "__func__", fn)
-    with contextlib.suppress(KeyError, TypeError):
-        return _RETURN_TYPES[function]
-    try:
-        annotation = type_hints.resolve(fn, "return", f"step {step!r}")
-    except ValueError:  # Some built-in functions have no signature.
-        return Any
-    with contextlib.suppress(TypeError):  # Not every callable can be hashed or weakly referenced.
-        _RETURN_TYPES[function] = annotation
-    return annotation

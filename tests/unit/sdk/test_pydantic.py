@@ -1,8 +1,10 @@
 """Pydantic models reach the handler unchanged."""
 
+import json
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from uuid import UUID
+from enum import Enum
+from uuid import UUID, uuid4
 
 import pytest
 from pydantic import (
@@ -17,11 +19,15 @@ from pydantic import (
 )
 from pydantic.alias_generators import to_camel
 
-from anvilmq import Anvil, PayloadInvalid, _codec, testing
+from anvilmq import Anvil, Graph, Job, PayloadInvalid, _codec, testing
 
 
 class Cleanup(BaseModel, alias_generator=to_camel):
     dry_run: bool = False
+
+
+class CamelCleanup(Cleanup, serialize_by_alias=True):
+    pass
 
 
 class Transfer(BaseModel):
@@ -144,3 +150,100 @@ def test_secret_that_would_be_masked_is_rejected(secret):
 def test_payload_that_matches_no_union_member_is_invalid():
     with pytest.raises(PayloadInvalid, match="side"):
         _codec.decode(b"{}", "", Square | Transfer)
+
+
+class Changes(BaseModel, extra="forbid"):
+    title: str | None = None
+    owner: str | None = None
+    folder: str | None = None
+
+
+class Size(Enum):
+    SMALL = "s"
+
+
+class Upload(BaseModel, use_enum_values=True):
+    id: UUID = Field(default_factory=uuid4)
+    tags: list[str] = []
+    size: Size = Size.SMALL
+    name: str = None
+
+
+def round_trip(value):
+    job = Anvil(strict_payloads=True).ref("q", "n", type(value)).spec(value).wire
+    return _codec.decode(job.data, job.content_type, type(value))
+
+
+def test_partial_update_keeps_its_unset_fields():
+    received = round_trip(Changes(title="Final", folder=None))
+    assert received.model_dump(exclude_unset=True) == {"title": "Final", "folder": None}
+
+
+def test_unset_fields_keep_the_values_that_the_sender_had():
+    sent = Upload()
+    sent.tags.append("scanned")
+    received = round_trip(sent)
+    assert vars(received) == {"id": sent.id, "tags": ["scanned"], "size": Size.SMALL, "name": None}
+    assert received.model_fields_set == set()
+
+
+def test_other_readers_see_every_field():
+    data, content_type = _codec.encode(Changes(title="Final"))
+    assert content_type == "application/json"
+    assert json.loads(data) == {"title": "Final", "owner": None, "folder": None}
+
+
+@pytest.mark.parametrize("indent", [None, "\t"])
+def test_fields_in_the_json_of_other_producers_are_set(indent):
+    data = json.dumps({"title": 'a"\t:', "owner": None}, indent=indent).encode()
+    assert _codec.decode(data, "", Changes).model_fields_set == {"title", "owner"}
+
+
+@pytest.mark.parametrize(
+    ("value", "stored"),
+    [
+        (Cleanup(dryRun=True), b'{"dry_run":true}'),
+        (CamelCleanup(dryRun=True), b'{"dryRun":true}'),
+    ],
+)
+def test_aliases_are_sent_only_if_the_model_serializes_by_alias(value, stored):
+    assert _codec.encode(value)[0] == stored
+
+
+async def test_references_see_every_field_and_keep_the_unset_ones(app):
+    @app.job(queue="q")
+    async def propose() -> dict[str, Changes]:
+        return {"changes": Changes(title="Final")}
+
+    @app.job(queue="q")
+    async def apply(args: tuple[Changes, str | None]) -> list:
+        changes, owner = args
+        return [sorted(changes.model_fields_set), owner]
+
+    graph = Graph("update")
+    changes = graph.step("propose", propose).result["changes"]
+    graph.step("apply", apply, (changes, changes["owner"]))
+    async with testing.env(app):
+        run = await app.add_flow(graph)
+        assert await run.result() == {"apply": [["title"], None]}
+
+
+def test_call_digest_is_that_of_the_previous_release():
+    job = Anvil().ref("q", "n", Changes).spec(Changes(title="Final"), idempotency_key="k").wire
+    assert (
+        job.call_digest.hex() == "10d3120da0268a2dc9b72989c1e62893e3b0c44298fc1c149afbf4c8996fb924"
+    )
+
+
+async def test_keys_and_signals_of_the_previous_release_still_match(app):
+    @app.job(queue="q")
+    async def update(job: Job, changes: Changes) -> None:
+        await job.wait_for_signal("other")
+
+    released = {"title": "Final", "owner": None, "folder": None}
+    async with testing.env(app):
+        first = await app.ref("q", update.name).add(released, idempotency_key="k")
+        second = await update.add(Changes(title="Final"), idempotency_key="k")
+        assert second.id == first.id
+        await first.signal("edit", released)
+        assert (await first.signal("edit", Changes(title="Final"))).existing

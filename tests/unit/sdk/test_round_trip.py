@@ -5,6 +5,7 @@ import functools
 import json
 import math
 from collections import OrderedDict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -19,13 +20,15 @@ from typing import (
     TypeVar,
 )
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from pydantic import BaseModel, Field, RootModel
+from pydantic import BaseModel, Field, PlainSerializer, RootModel
 
+import anvilmq
 from anvilmq import Anvil, JobFailed, PayloadInvalid, _codec, testing
 
 if TYPE_CHECKING:
@@ -325,3 +328,91 @@ def test_result_of_a_subclass_only_gets_a_warning(caplog):
     encoder = Anvil().ref("bank", "refund", Any, Refund).result_encoder
     assert encoder.encode(PartialRefund(500, 10), None)[0] == b'{"total":500,"percent":10}'
     assert "in the result of" in caplog.text
+
+
+type Blob = bytes
+type Context = anvilmq.Job
+type Swapped[K, V] = tuple[V, K]
+OldJson = dict[str, "OldJson"] | list["OldJson"] | int
+
+
+class Speed(enum.Enum):
+    FAST = "fast"
+
+
+@dataclass
+class Labelled[T](Box[T]):
+    label: str
+
+
+@dataclass
+class Refunds(Box[Refund]):
+    choice: Card | Cash
+
+
+class Rounded(BaseModel):
+    amount: Annotated[float, PlainSerializer(round)]
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation"),
+    [
+        (b"\xff", Blob),
+        (b"\xff", Blob | None),
+        ("abcd", bytes | str),
+        ((Decimal(1), "2"), Swapped[str, Decimal]),
+        ({"a": [{"b": 1}]}, OldJson),
+        (Speed.FAST, Literal[Speed.FAST]),
+        (Labelled([Card(number=1)], "a"), Labelled[Card | Cash]),
+        (Refunds([Refund(1)], Card(number=1)), Refunds),
+    ],
+)
+def test_value_arrives_with_its_declared_type(value, annotation):
+    assert repr(round_trip(value, annotation, strict=True)) == repr(value)
+
+
+async def test_handler_can_declare_its_parameters_with_aliases(app):
+    @app.job(queue="q")
+    async def name(context: Context) -> Blob:
+        return context.name.encode()
+
+    async with testing.env(app):
+        assert await (await name.add()).result() == name.name.encode()
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation", "problem"),
+    [
+        ({"id": UUID(int=1)}, dict[str, str | UUID], "$.id: UUID arrives as str"),
+        ({1: 2}, dict[str | int, int] | dict[str, int], "$: the dict arrives with different keys"),
+        (Rounded(amount=0.5), Rounded, "$.amount: float arrives with a different value"),
+    ],
+)
+def test_declared_value_that_would_change_is_rejected(value, annotation, problem):
+    with pytest.raises(PayloadInvalid) as caught:
+        round_trip(value, annotation)
+    assert str(caught.value).startswith(problem)
+
+
+def test_declared_value_is_still_rejected_after_an_accepted_conversion():
+    job = Anvil().ref("q", "n", list[str | UUID])
+    job.spec(("a",))
+    with pytest.raises(PayloadInvalid):
+        job.spec([UUID(int=1)])
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation", "received"),
+    [
+        ((1, 2), Sequence[int], [1, 2]),
+        (((1,), {"a": (2,)}), tuple[tuple[int], dict[str, Any]], ((1,), {"a": [2]})),
+        ({"items": ["1.5"]}, Box[Decimal], Box([Decimal("1.5")])),
+    ],
+)
+def test_value_whose_type_is_not_declared_is_still_converted(value, annotation, received):
+    assert round_trip(value, annotation) == received
+
+
+def test_time_that_a_change_of_the_clocks_repeats_is_accepted():
+    repeated = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert round_trip(repeated, datetime).isoformat() == "2030-10-27T02:30:00+01:00"

@@ -270,10 +270,6 @@ async def sleep_in_step(job):
     await job.step("outer", job.sleep, "inner", "1s")
 
 
-def wrong_type() -> Charge:
-    return "text"
-
-
 async def too_many_steps(job):
     await asyncio.gather(*(job.step(str(number), int) for number in range(2_501)))
 
@@ -289,14 +285,6 @@ async def too_many_steps(job):
         (lambda job: job.call("a", job._attempt.definition), "must be a Spec"),
         (lambda job: job.step_sync("a", int), "blocks the running event loop"),
         (lambda job: job.step("a", asyncio.sleep(0)), "needs a function, got coroutine"),
-        (
-            lambda job: job.step("a", lambda: object()),
-            "the result of step 'a': object cannot be encoded",
-        ),
-        (
-            lambda job: job.step("a", wrong_type),
-            "the result of step 'a': Expected `object`, got `str`",
-        ),
         (lambda job: job.step("a", bytes, 300_000), "step 'a' is 300000 bytes"),
         (
             lambda job: job.call("a", job._attempt.definition.spec(None, group_id="g")),
