@@ -145,6 +145,15 @@ http-api:
       PYTHONPATH="$PWD/build/uvicorn-standard"
       make unit JOBS=0 ARGS="tests/e2e/openapi/test_clients.py tests/unit/dashboard/test_api.py"
 
+durable-programs:
+  tests: 600 generated handlers in each SDK, which resume in another process after each step
+  needs: [Node.js, micromamba]
+  run:
+    - >-
+      ANVILMQ_TEST_PROGRAMS=600 ANVILMQ_TEST_SEED=1000
+      make unit JOBS=0 ARGS=tests/e2e/processes/durable/test_resumed_programs.py
+    - ANVILMQ_TEST_PROGRAMS=600 ANVILMQ_TEST_SEED=1000 make e2e-node ARGS="-k test_resumed_programs"
+
 durable-peers:
   tests: The same workflows on Temporal, DBOS and AnvilMQ
   needs: [micromamba]

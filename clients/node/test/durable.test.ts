@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type AnvilError, type Job, UnrecoverableError, Worker } from "@anvilmq/client";
-import { closeAfter, range, rpc, setup, until } from "./support";
+import { checkpointsOf, closeAfter, heldReason, range, rpc, setup, until } from "./support";
 
 const HOUR = 3_600_000;
 
@@ -330,6 +330,128 @@ test("a cancelled processor runs only the steps inside compensate, and logs the 
 
   assert.deepEqual(ran, ["release"]);
   assert.match((await queue.getJobLogs(job.id)).logs.join(), /inside job\.compensate/);
+  const compensation = (await checkpointsOf(queue, job.id)).find(
+    ({ name }) => name === "compensation",
+  );
+  assert.match(compensation?.error?.message ?? "", /"ship" did not start/);
+});
+
+for (const first of ["refund", "wait"]) {
+  test(`a cancelled job is held if its ${first} is outside compensate, until that is fixed`, async (t) => {
+    const { queue, work } = setup(t);
+    const ran: string[] = [];
+    let isFixed = false;
+    work(async (job) => {
+      const refund = async () => {
+        if (first === "wait") await job.sleep("wait", 1);
+        await job.step("refund", () => ran.push("refund"));
+      };
+      await job.compensateOnCancel();
+      try {
+        await job.sleep("hold", HOUR);
+      } catch (error) {
+        await (isFixed ? job.compensate(refund) : refund());
+        throw error;
+      }
+    });
+    const job = await queue.add("job", {});
+    await until(() => job.isDelayed());
+    await job.cancel("changed plans");
+    await until(
+      async () =>
+        (await heldReason(queue, job.id)).includes(`"${first}" did not start`) ||
+        (await job.getState()) === "cancelled",
+    );
+    isFixed = true;
+    await assert.rejects(job.waitUntilFinished(), { reason: "JOB_CANCELLED" });
+
+    assert.deepEqual(ran, ["refund"]);
+    assert.ok((await checkpointsOf(queue, job.id)).every(({ error }) => !error));
+  });
+}
+
+for (const arrival of ["before the job resumes", "during the second wait"]) {
+  test(`a receive that lost a race leaves a message that arrives ${arrival}`, async (t) => {
+    const { queue, work } = setup(t);
+    let isReminded = false;
+    const processor = async (job: Job) => {
+      const early = await Promise.race([job.receive("first", "answer"), job.waitForSignal("late")]);
+      if (early === "yes") return "too early";
+      await job.step("remind", () => sleep(20));
+      isReminded = true;
+      return job.receive("second", "answer", { timeout: 30_000 });
+    };
+    const worker = work(processor);
+    const job = await queue.add("ask", {});
+    await until(() => job.isDelayed());
+    await worker.close();
+    await job.sendSignal("late");
+    if (arrival === "during the second wait") {
+      work(processor);
+      await until(async () => isReminded && (await job.isDelayed()));
+      await job.sendMessage("answer", "yes");
+    } else {
+      await sleep(5); // The order of two inputs is known only to the millisecond.
+      await job.sendMessage("answer", "yes");
+      work(processor);
+    }
+
+    assert.equal(await job.waitUntilFinished(), "yes");
+  });
+}
+
+test("receives that begin together get their messages in order", async (t) => {
+  const { queue, work } = setup(t);
+  const job = await queue.add("ask", {});
+  for (const answer of ["a", "b", "c"]) await job.sendMessage("answer", answer);
+  work((job) => Promise.all(range(3).map((index) => job.receive(`answer-${index}`, "answer"))));
+
+  assert.deepEqual(await job.waitUntilFinished(), ["a", "b", "c"]);
+});
+
+for (const isConcurrent of [false, true]) {
+  test(`a replay of ${isConcurrent ? "branches" : "a loop"} reports no old progress`, async (t) => {
+    const { queue, work } = setup(t);
+    const reported: unknown[] = [];
+    const worker = work(async (job) => {
+      const read = async (page: number) => {
+        await job.waitForSignal(`page-${page}`);
+        await job.updateProgress(page * 25);
+      };
+      await job.updateProgress(0);
+      if (isConcurrent) await Promise.all([1, 2, 3, 4].map(read));
+      else for (const page of [1, 2, 3, 4]) await read(page);
+    });
+    worker.on("progress", (_job, progress) => reported.push(progress));
+    const job = await queue.add("ingest", {});
+    for (const page of [1, 2, 3, 4]) {
+      await until(async () => reported.includes((page - 1) * 25) && (await job.isDelayed()));
+      await job.sendSignal(`page-${page}`);
+    }
+    await job.waitUntilFinished();
+
+    const changes = reported.filter((value, index) => value !== reported[index - 1]);
+    assert.deepEqual(changes, [0, 25, 50, 75, 100]);
+  });
+}
+
+test("a job whose data has changed outside a step is held until it is continued", async (t) => {
+  const { queue, work } = setup(t);
+  const ran: string[] = [];
+  work(async (job) => {
+    if (!ran.includes("charge")) await job.step("charge", () => ran.push("charge"));
+    await job.sleep("pause", 1);
+    await job.step("ship", () => ran.push("ship"));
+  });
+  const job = await queue.add("order", {});
+  await until(() => heldReason(queue, job.id));
+  const reason = await heldReason(queue, job.id);
+  assert.match(reason, /the code has changed, or .* data that it reads outside a step/);
+  assert.ok(reason.endsWith(`\`anvilmq job continue ${job.id}\`.`));
+  await rpc(queue, "PromoteJob", { jobId: job.id, continueHeld: true });
+  await job.waitUntilFinished();
+
+  assert.deepEqual(ran, ["charge", "ship"]);
 });
 
 test("concurrent calls wake their caller only a few times", async (t) => {

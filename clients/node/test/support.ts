@@ -47,6 +47,13 @@ export async function heldReason(queue: Queue, jobId: string): Promise<string> {
   return job.blocked?.message ?? "";
 }
 
+type Checkpoint = { name: string; error?: { message: string } };
+
+export async function checkpointsOf(queue: Queue, jobId: string): Promise<Checkpoint[]> {
+  const { job } = await rpc<{ job: { checkpoints: Checkpoint[] } }>(queue, "GetJob", { jobId });
+  return job.checkpoints;
+}
+
 export const range = (length: number) => Array.from({ length }, (_, index) => index);
 export const numberedJobs = (count: number) => range(count).map((data) => ({ name: "job", data }));
 

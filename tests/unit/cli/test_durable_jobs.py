@@ -192,6 +192,22 @@ def test_held_job_is_explained_and_can_be_restarted(shell, broker):
     assert shell.run(f"job why {job_id}").out.startswith("waiting")
 
 
+@pytest.mark.parametrize(("refusal", "status"), [("", "done"), ("'ship' did not start", "ended")])
+def test_compensation_is_not_done_after_a_refused_step(shell, broker, refusal, status):
+    compensation = {"kind": "CHECKPOINT_KIND_COMPENSATION", "name": "compensation"}
+    job_id, lease = broker.add(), broker.claim()
+    broker.call("SaveSteps", steps=[lease | compensation | {"duration_ms": 60_000}])
+    broker.settle(lease, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SIGNAL_WAIT", "name": "paid"}])
+    shell.run(f"job cancel {job_id}")
+    lease = broker.claim()
+    if refusal:
+        broker.call("SaveSteps", steps=[lease | compensation | {"error": {"message": refusal}}])
+    broker.settle(lease, "COMPLETE")
+    details = " ".join(shell.run(f"job get {job_id}").out.split())
+    assert f"compensation after cancellation {status}" in details
+    assert refusal in details
+
+
 def test_continue_applies_only_to_held_jobs(shell, broker):
     job_id, lease = broker.add(), broker.claim()
     broker.call("SaveSteps", steps=[lease | {"name": "charge", "required_after_turn": 0}])

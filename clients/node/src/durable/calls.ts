@@ -88,7 +88,7 @@ export class Calls {
       run.attempt.isStrict && stored.endedAtMs >= (run.replay.compensation?.createdAtMs ?? 0);
     const hasOwnOutcome = isCompleted || (child.state === api.JobState.FAILED && !wasStopped);
     const despiteCancel = !run.replay.cancelTurn && hasOwnOutcome;
-    await run.start(wasSeen ? 0 : stored.endedAtMs, { despiteCancel });
+    await run.start(name, { order: wasSeen ? 0 : stored.endedAtMs, despiteCancel });
     const turn = run.replay.newTurn();
     const error = isCompleted ? undefined : errorOf(child);
     await run.record(
@@ -105,7 +105,7 @@ export class Calls {
 
   async #add(node: CallNode): Promise<void> {
     const { run } = this;
-    await run.start();
+    await run.start(node.key as string);
     const parts = [...specsOf(node).map(({ data }) => data), node.template?.parametersJson];
     const size = parts.reduce(
       (total, part) => total + (part?.length ?? 0) + NODE_OVERHEAD_BYTES,

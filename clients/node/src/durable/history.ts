@@ -19,6 +19,7 @@ export class History {
    *   reach its own.
    */
   constructor(
+    private readonly jobId: string,
     private readonly stored: api.Checkpoint[],
     public isStrict: boolean,
   ) {
@@ -33,9 +34,13 @@ export class History {
     this.#required.sort((a, b) => a.requiredAfterTurn - b.requiredAfterTurn).reverse();
   }
 
-  get isReplaying(): boolean {
-    const last = this.#progress.at(-1);
-    return last !== undefined && !this.reached.has(last.name);
+  /** Returns whether the last saved work is unreached, or an outcome follows this turn. */
+  goesBeyond(seen: number): boolean {
+    const last = this.#progress.findLast(({ abandoned }) => !abandoned);
+    if (last && !this.reached.has(last.name)) return true;
+    return (
+      this.#progress.findLast(({ turn, abandoned }) => turn > seen && !abandoned) !== undefined
+    );
   }
 
   /** The reason to hold the job if the run has not reached one of its patches. */
@@ -56,8 +61,9 @@ export class History {
     const next = this.#required.at(-1);
     if (!this.isStrict || !next || next.requiredAfterTurn > seen) return undefined;
     return (
-      `this code has not reached "${next.name}", which an earlier run saved. Deploy code that has it. ` +
-      "If the change was intended, keep it for older jobs with job.patched(), or let them finish with strict: false."
+      `this run has not reached "${next.name}", which an earlier run saved. Either the code has changed, ` +
+      "or its path depends on data that it reads outside a step. Restore the code, or use job.patched(). " +
+      `If no step was renamed, run \`anvilmq job continue ${this.jobId}\`.`
     );
   }
 

@@ -19,6 +19,13 @@ interface Blocked<Value = void> {
   resume(value: Value): void;
 }
 
+/** A branch that wants to start new work, or to see a wait that ended at `order`. */
+interface Start {
+  order: number;
+  /** If the branch would consume a message, the turn after which it began to wait. */
+  receivesSince: number | undefined;
+}
+
 /** What a run does when none of its branches can continue. */
 export interface Ending {
   suspend(waits: Init<api.Wait>[]): void;
@@ -39,6 +46,8 @@ export interface Ending {
 export class Replay {
   /** The latest turn that the processor has seen. */
   seen = 0;
+  /** Whether the run has started new work or seen a new outcome. */
+  hasAdvanced = false;
   /** Whether the run has ended. Nothing starts after this is set. */
   ended = false;
   /** The checkpoint of a cancelled job that is compensating. */
@@ -57,7 +66,7 @@ export class Replay {
   readonly #lateNames: Set<string>;
   readonly #lateUntil: number;
   readonly #byTurn = new Map<number, Blocked>();
-  #starting: (Blocked & { order: number; exclusive: boolean })[] = [];
+  #starting: (Blocked & Start)[] = [];
   #parked: (Blocked & { wait: Init<api.Wait> | undefined })[] = [];
   /** The completed calls without a turn, in the order in which the processor reached them. */
   readonly #calls: (Blocked<boolean> & { endedAtMs: number })[] = [];
@@ -76,7 +85,7 @@ export class Replay {
   #timer: NodeJS.Timeout | undefined;
 
   constructor(
-    { checkpoints, attemptTimeoutMs }: api.Delivery,
+    { jobId, checkpoints, attemptTimeoutMs }: api.Delivery,
     isStrict: boolean,
     private readonly ending: Ending,
   ) {
@@ -84,7 +93,7 @@ export class Replay {
     this.#savedTurns = new Set(turns.sort((a, b) => a - b));
     this.#lastTurn = turns.at(-1) ?? 0;
     this.#lastSavedTurn = this.#lastTurn;
-    this.history = new History(checkpoints, isStrict);
+    this.history = new History(jobId, checkpoints, isStrict);
     const ofKind = (wanted: api.CheckpointKind) =>
       checkpoints.filter(({ kind }) => kind === wanted);
     this.#lateNames = new Set(ofKind(api.CheckpointKind.LATE_BRANCH).map(({ name }) => name));
@@ -107,6 +116,11 @@ export class Replay {
    */
   get misfit(): string | undefined {
     return this.history.missingPatch || this.history.missingWork(this.seen);
+  }
+
+  /** Whether an earlier run got further than this one has. */
+  get isRepeating(): boolean {
+    return !this.hasAdvanced && this.history.goesBeyond(this.seen);
   }
 
   /** Whether the run has yet to replay something that must precede anything new. */
@@ -141,12 +155,11 @@ export class Replay {
   /**
    * Waits until the branch may start new work, or see a wait that ended at `order`.
    *
-   * @param exclusive Whether the branch would consume something, so that earlier outcomes must be
-   *   seen first.
+   * A branch that would consume a message continues alone, after the earlier outcomes.
    */
-  async start(order = 0, exclusive = false): Promise<void> {
+  async start(order = 0, receivesSince?: number): Promise<void> {
     if (order || this.isBehind || this.#catchingUp.length) {
-      await this.#block((blocked) => this.#starting.push({ ...blocked, order, exclusive }));
+      await this.#block((blocked) => this.#starting.push({ ...blocked, order, receivesSince }));
     }
   }
 
@@ -336,10 +349,23 @@ export class Replay {
     return false;
   }
 
+  /**
+   * Lets the branches that want to start continue, in order. Returns whether there were any.
+   *
+   * `Promise.race` does not tell its losers, so a wait that nobody awaits still wants a message. The
+   * newest wait therefore goes first. One that may have lost also lets running steps finish, because
+   * a newer wait may follow them.
+   */
   #admit(): boolean {
-    this.#starting.sort((a, b) => a.order - b.order);
-    const shared = this.#starting.findIndex(({ exclusive }) => exclusive);
-    const count = shared < 0 ? this.#starting.length : shared || Number(!this.#newTurns.size);
+    this.#starting.sort(
+      (a, b) => a.order - b.order || (b.receivesSince ?? 0) - (a.receivesSince ?? 0),
+    );
+    const firstReceiver = this.#starting.findIndex((start) => start.receivesSince !== undefined);
+    let count = firstReceiver < 0 ? this.#starting.length : firstReceiver;
+    if (firstReceiver === 0 && !this.#newTurns.size) {
+      const mayHaveLost = (this.#starting[0]?.receivesSince ?? 0) < this.seen;
+      count = mayHaveLost && this.#running ? 0 : 1;
+    }
     for (const { resume } of this.#starting.splice(0, count)) resume();
     return count > 0;
   }

@@ -8,7 +8,7 @@ import {
   isTransient,
   UnrecoverableError,
 } from "../common/errors";
-import { type Init, truncate } from "../common/payloads";
+import type { Init } from "../common/payloads";
 import { performance, setTimeout } from "../common/timers";
 import { check } from "../common/validation";
 import * as api from "../generated/api";
@@ -36,7 +36,8 @@ const ABORT_REACTION_MS = 50;
 const LATE_ABORT_MS = 60_000;
 /** The delay of a held job on a broker that does not choose one itself. */
 const HOLD_DELAY_MS = 30_000;
-const MAX_REASON_LENGTH = 340;
+/** The broker's limit, less the three bytes that can replace a character that is cut. */
+const MAX_REASON_BYTES = 1021;
 const MAX_CALLS_STOP_MS = 300_000;
 
 export const checkCheckpointName = check(
@@ -47,8 +48,16 @@ export const checkCheckpointName = check(
     Buffer.byteLength(value) <= MAX_NAME_BYTES,
 );
 
+interface StartOptions {
+  /** When the outcome occurred, or 0 for new work. Lower values continue first. */
+  order?: number;
+  /** If the branch would consume a message, the turn after which it began to wait. */
+  receivesSince?: number | undefined;
+  despiteCancel?: boolean;
+}
+
 export const currentStep = new AsyncLocalStorage<{ run: Run; name: string }>();
-export const compensating = new AsyncLocalStorage<Run>();
+const compensating = new AsyncLocalStorage<Run>();
 const savers = new WeakMap<Connection, Batcher<Init<api.StepResult>, number>>();
 
 /**
@@ -57,10 +66,6 @@ const savers = new WeakMap<Connection, Batcher<Init<api.StepResult>, number>>();
 export class Run implements DurableHooks {
   readonly replay: Replay;
   readonly failures: Failures;
-  /**
-   * Whether the broker can save failures, turns and messages. It is known once `reserve` has
-   * returned.
-   */
   /** The decision of each patch that the run has reached. */
   readonly decisions = new Map<string, Promise<boolean>>();
   readonly #warnings = new Set<string>();
@@ -72,6 +77,9 @@ export class Run implements DurableHooks {
     reason: "CANCEL_REQUESTED",
     message: "the job was cancelled",
   });
+  /** Says which work a cancelled job was the first to be refused, if any. */
+  #refusal: string | undefined;
+  #hasCompensated = false;
   #abortReactionUntil = 0;
   #outcome: Outcome | undefined;
   #isAborted = false;
@@ -122,7 +130,7 @@ export class Run implements DurableHooks {
     if (this.replay.ended) return this.reportLateBranch(name);
     if (this.#names.has(name)) {
       throw new UnrecoverableError(
-        `name: "${name}" has already been used in this run. In a loop, add the index.`,
+        `name: "${name}" has already been used in this run. In a loop, add the key of the item.`,
       );
     }
     this.#names.add(name);
@@ -174,18 +182,17 @@ export class Run implements DurableHooks {
   /**
    * Waits until the branch may do something new, or throws the job's cancellation if it must not.
    */
-  async start(order = 0, { exclusive = false, despiteCancel = false } = {}): Promise<void> {
-    if (this.#isOutsideCompensation) {
-      this.warn(
-        "the job has been cancelled, so a new step or call did not start. If it compensates, put it inside job.compensate().",
-      );
-    }
-    if ((this.replay.cancelling && !despiteCancel) || this.#isOutsideCompensation)
-      await this.park(undefined);
-    await this.replay.start(order, exclusive);
+  async start(
+    name: string,
+    { order = 0, receivesSince, despiteCancel }: StartOptions = {},
+  ): Promise<void> {
+    if (this.#isOutsideCompensation) throw await this.#refuse(name);
+    if (this.replay.cancelling && !despiteCancel) await this.park(undefined);
+    await this.replay.start(order, receivesSince);
     await this.checkCanContinue();
     const { misfit } = this.replay;
     if (misfit) await this.hold(misfit);
+    this.replay.hasAdvanced = true;
   }
 
   /**
@@ -195,12 +202,19 @@ export class Run implements DurableHooks {
   async park(wait: Init<api.Wait> | undefined): Promise<never> {
     await this.checkCanContinue();
     const { replay } = this;
-    if (this.#isOutsideCompensation) throw this.#cancellation;
+    if (this.#isOutsideCompensation) throw await this.#refuse(wait?.name ?? "");
     if (replay.compensation && !replay.cancelTurn) await this.#stopCalls(replay.compensation);
     await replay.park(wait && { ...wait, requiredAfterTurn: this.#required.get(wait.name ?? "") });
     if (!replay.compensation?.turn)
       await this.save({ kind: COMPENSATION, name: "compensation", turn: replay.cancelTurn });
     throw this.#cancellation;
+  }
+
+  /** Calls a function whose steps may start after the job's cancellation. */
+  compensate<Value>(undo: () => Value): Value {
+    this.#hasCompensated = true;
+    this.#saveRefusal();
+    return compensating.run(this, undo);
   }
 
   async checkCanContinue(): Promise<void> {
@@ -315,6 +329,28 @@ export class Run implements DurableHooks {
     );
   }
 
+  /** Notes that a cancelled job must not start this work, and returns the error to throw. */
+  async #refuse(name: string): Promise<AnvilError> {
+    await this.checkCanContinue();
+    if (!this.#refusal) {
+      this.#refusal = `the job has been cancelled, so "${name}" did not start`;
+      this.warn(`${this.#refusal}. If it compensates, put it inside job.compensate().`);
+      this.#saveRefusal();
+    }
+    return this.#cancellation;
+  }
+
+  /**
+   * A processor that uses `compensate` has said which of its steps undo work, so its job ends as
+   * cancelled. The timeline then shows the refusal instead of a compensation that is done.
+   */
+  #saveRefusal(): void {
+    if (!this.#refusal || !this.#hasCompensated) return;
+    const error = { type: "CANCEL_REQUESTED", message: this.#refusal };
+    // A failure ends the run, and the run does not end before the request has.
+    void this.save({ kind: COMPENSATION, name: "compensation", error });
+  }
+
   /**
    * Suspends a strict job until its calls have been cancelled. Otherwise, names those that are
    * still running.
@@ -372,6 +408,12 @@ export class Run implements DurableHooks {
   #checkHistory({ failure, suspension }: Outcome): string | undefined {
     const { history } = this.replay;
     if (suspension) return this.replay.misfit;
+    if (this.#refusal && !this.#hasCompensated && !failure) {
+      return (
+        `${this.#refusal}. If it undoes the job's work, put it inside job.compensate(). ` +
+        `To end this job without it, run \`anvilmq job cancel ${this.attempt.jobId} --force\`.`
+      );
+    }
     const [skipped] = history.unreached();
     const subject = `"${skipped?.name}", which an earlier run saved`;
     if (failure && !(failure.thrown instanceof UnrecoverableError)) {
@@ -408,7 +450,8 @@ function held(reason: string): Outcome {
     noHandler: false,
     delayMs: HOLD_DELAY_MS,
   };
-  return { suspension: { ...release, hold: true, reason: truncate(reason, MAX_REASON_LENGTH) } };
+  const shortened = Buffer.from(reason).toString("utf8", 0, MAX_REASON_BYTES);
+  return { suspension: { ...release, hold: true, reason: shortened } };
 }
 
 /** Returns the batcher in which the steps of all of a worker's jobs share requests. */

@@ -88,7 +88,7 @@ export class Steps {
     }
     const backOff = () => run.park({ kind: STEP_FAILURE, name: failureName });
     if (failure?.status === PENDING) return backOff();
-    await (isNested ? run.checkCanContinue() : run.start());
+    await (isNested ? run.checkCanContinue() : run.start(name));
     for (let tries = (failure?.tries ?? 0) + 1; ; tries++) {
       const startedAt = performance.now();
       const outcome = await run.replay.running(() => this.#try(options, () => fn(...args)));

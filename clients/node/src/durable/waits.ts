@@ -72,7 +72,7 @@ export class Waits {
     }
     if (stored.turn) return run.replay.receiveTurn(stored.turn);
     if (stored.status === PENDING) return run.park({ kind: SLEEP, name });
-    await run.start(stored.endedAtMs);
+    await run.start(name, { order: stored.endedAtMs });
     await run.record({ kind: SLEEP, name, afterTurn });
   }
 
@@ -123,7 +123,10 @@ export class Waits {
     ) {
       const [sequence, sent] = next;
       const isMessage = sent.kind === MESSAGE;
-      await run.start(sent.createdAtMs, { exclusive: isMessage });
+      await run.start(name, {
+        order: sent.createdAtMs,
+        receivesSince: isMessage ? afterTurn : undefined,
+      });
       const wasReceived = this.#received.has(sequence);
       if (!this.#inbox.has(sequence) || (wasReceived && isMessage)) continue;
       this.#received.add(sequence);
@@ -165,7 +168,7 @@ export class Waits {
         ...(kind === SIGNAL_WAIT ? { signal: names[0] } : { signals: names }),
       });
     }
-    await run.start(stored.dueAtMs);
+    await run.start(name, { order: stored.dueAtMs });
     await run.record({ kind, name, afterTurn, status: TIMED_OUT });
     return null;
   }

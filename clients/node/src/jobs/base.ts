@@ -19,7 +19,7 @@ import type { Callee } from "../durable/calls";
 import { Calls } from "../durable/calls";
 import { failedTries } from "../durable/history";
 import { patched } from "../durable/patches";
-import { checkCheckpointName, compensating, permanently, Run } from "../durable/run";
+import { checkCheckpointName, permanently, Run } from "../durable/run";
 import { type StepOptions, Steps } from "../durable/steps";
 import {
   checkWaitOptions,
@@ -192,9 +192,14 @@ export abstract class JobBase<
 
   /**
    * Resolves once the broker has stored the value. Except in the BullMQ layer, concurrent calls
-   * store only the latest.
+   * store only the latest. It stores nothing while a durable processor `isReplaying`.
    */
   async updateProgress(progress: Progress): Promise<void> {
+    if (this.#durableParts?.run.replay.isRepeating) {
+      // An earlier run has reported this value, and perhaps later ones.
+      this.progress = progress;
+      return;
+    }
     const stored = this[internal.reporter].progress(
       toJson(progress, "progress"),
       this[internal.keepsEveryProgress],
@@ -224,7 +229,7 @@ export abstract class JobBase<
    * job fails.
    *
    * @param name A name that is unique within the job, or the name with the step's own options. In a
-   *   loop, include the index.
+   *   loop, include the item's key.
    */
   step<Value, Args extends unknown[]>(
     name: Awaited<Value> extends Saved<Awaited<Value>> ? never : string | StepOptions,
@@ -330,7 +335,7 @@ export abstract class JobBase<
    * outside this call.
    */
   async compensate<Value>(undo: () => Value): Promise<Awaited<Value>> {
-    return await compensating.run(this.#durable("compensate").run, undo);
+    return await this.#durable("compensate").run.compensate(undo);
   }
 
   /**
@@ -357,7 +362,7 @@ export abstract class JobBase<
    * log line.
    */
   isReplaying(): boolean {
-    return this.#durable("isReplaying").run.replay.history.isReplaying;
+    return this.#durable("isReplaying").run.replay.isRepeating;
   }
 
   /**

@@ -1,0 +1,17 @@
+"""Generated Node.js processors resume in another process after each step, and end as a plain call.
+
+Set ANVILMQ_TEST_PROGRAMS to change their number, and ANVILMQ_TEST_SEED to choose the first one.
+"""
+
+import pytest
+
+from tests.e2e.node.commands import PROGRAMS
+from tests.support.broker_process import BrokerProcess
+from tests.support.resumed import campaign
+
+
+@pytest.mark.timeout(300 + 5 * campaign.PROGRAMS)
+async def test_processors_have_the_effects_and_result_of_a_plain_run(tmp_path):
+    with BrokerProcess(tmp_path) as broker:
+        faults = await campaign.find_faults(broker.url, ["node", PROGRAMS / "resumed.js"])
+    assert not faults, "\n".join(faults)
