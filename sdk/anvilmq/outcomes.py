@@ -90,7 +90,7 @@ class Release(Outcome):
     """Return the job to its queue without using an attempt.
 
     The job goes ahead of other jobs with the same priority. Its `max_starts` limits how often it
-    can be released.
+    can be released, except while `rate_limit_for` has stopped its queue or group.
 
     Args:
         reason: A message to store with the attempt.

@@ -39,6 +39,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
             session.
         expires_ms: The expiry time on the monotonic clock.
         awaited: Whether other jobs may be waiting for this one to finish.
+        name: The job's name. It is empty if an earlier engine started the attempt.
         cancel: The cancellation reason, if cancellation was requested.
         overdue_ms: When the attempt exceeds its timeout. After an outage, the engine waits longer
             than this for a result.
@@ -61,6 +62,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     expires_ms: float = 0.0
     bucket: int = 0
     awaited: bool = True
+    name: str = ""
     cancel: str | None = None
     overdue_ms: float = math.inf
     max_stalled: int | None = None
@@ -152,7 +154,7 @@ class Leases:
             number = -int(-expires // BUCKET_MS)
             lease = Lease(
                 token, delivery.number, delivery.created_ms, delivery.queue, worker_id, slot.claim_id, lease_ms, expires,
-                number, delivery.node is not None or delivery.group_id != "",
+                number, delivery.node is not None or delivery.group_id != "", delivery.name,
             )  # fmt: skip
             if slot.leases is not None:
                 lease.adopt(slot.leases)

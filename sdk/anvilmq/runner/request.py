@@ -143,8 +143,8 @@ class HttpHandler:
             # The delay still slows the job down if the broker cannot be reached.
             with contextlib.suppress(errors.AnvilError):
                 await self._hold(job.queue, timedelta(seconds=min(requested_s, MAX_HOLD_S)))
-        # A job that keeps being refused waits longer, so that its default of 100 starts lasts for
-        # over an hour.
+        # A job that keeps being refused waits longer. If the queue could not be held, its default
+        # of 100 starts then still lasts for over an hour.
         return timedelta(seconds=max(requested_s, min(60, job.starts**2 // 50)))
 
     async def close(self) -> None:

@@ -57,6 +57,7 @@ def test_every_field_is_stored():
         "compensating",
         "timed_out",
         "on_hold",
+        "excused_starts",
     }
     assert set(Job.__struct_fields__) == in_columns | converted_by_hand
     in_columns = {column.field for column in job_columns.OF_POLICY}

@@ -214,6 +214,8 @@ def _release(job: Job, item: Settlement, context: Context) -> Change:
     refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1)
     if item.uncounted:
         refunded = replace(refunded, past_starts=job.past_starts + 1)
+    elif item.is_excused:
+        refunded = replace(refunded, excused_starts=job.excused_starts + 1)
     if refunded.starts_exhausted and item.no_handler:
         message = f"no handler for {job.name!r} was found in {job.policy.max_starts} starts; add one, or an alias"
         failed = finish(refunded, State.FAILED, FinishReason.MAX_STARTS, context.now_ms)
@@ -256,7 +258,11 @@ def _await_children(job: Job, item: Settlement, context: Context) -> Change:
 def _suspend(job: Job, item: Settlement, context: Context) -> Change:
     """Delay the job by `item.delay_ms`, which the store derives from its waits (rule 10.2)."""
     refunded = replace(
-        _record_settlement(job, item), attempt=job.attempt - 1, past_starts=job.starts, stalled=0
+        _record_settlement(job, item),
+        attempt=job.attempt - 1,
+        past_starts=job.starts,
+        excused_starts=0,
+        stalled=0,
     )
     after = requeue(refunded, item.delay_ms, context)
     # A failed try goes in the job's history. The metrics counted it when it was saved.

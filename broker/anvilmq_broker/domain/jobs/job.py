@@ -124,6 +124,8 @@ class Job(msgspec.Struct, frozen=True):
         level: Depth in the flow, where the root is 1.
         pending: Number of children that the job is waiting for.
         past_starts: Number of starts before the last manual retry or suspension.
+        excused_starts: Number of later starts that the broker has exempted from `max_starts`.
+            Workers recognize a manual retry by `past_starts`, so that cannot include them.
         absolute_start: Whether the producer gave the due time as a date. A change of the clock does
             not move it.
         absolute_expiry: The same for the expiry time.
@@ -178,6 +180,7 @@ class Job(msgspec.Struct, frozen=True):
     pending: int = 0
     gate: Gate | None = None
     past_starts: int = 0
+    excused_starts: int = 0
     absolute_start: bool = False
     absolute_expiry: bool = False
     group_id: str = ""
@@ -217,7 +220,7 @@ class Job(msgspec.Struct, frozen=True):
     @property
     def starts_exhausted(self) -> bool:
         """Whether the job has reached `max_starts` (rule 1.7)."""
-        return self.starts - self.past_starts >= self.policy.max_starts
+        return self.starts - self.past_starts - self.excused_starts >= self.policy.max_starts
 
     @property
     def returned_after_cancellation(self) -> bool:

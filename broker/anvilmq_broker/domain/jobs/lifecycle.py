@@ -199,6 +199,7 @@ def retry(
         attempt=attempts_used,
         stalled=0,
         past_starts=job.starts,
+        excused_starts=0,
         finished_at_ms=0,
         finish_reason=0,
         finish_message="",

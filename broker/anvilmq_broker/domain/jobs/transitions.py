@@ -69,7 +69,13 @@ def stop_cancelled(job: Job, context: Context) -> Job:
     if not job.compensates:
         return finish(job, State.CANCELLED, cancel_reason(job), context.now_ms)
     fresh = replace(
-        job, cancel_requested=False, compensating=True, attempt=0, stalled=0, past_starts=job.starts
+        job,
+        cancel_requested=False,
+        compensating=True,
+        attempt=0,
+        stalled=0,
+        past_starts=job.starts,
+        excused_starts=0,
     )
     return requeue(fresh, 0, context)
 

@@ -102,7 +102,10 @@ class Claimed(msgspec.Struct, frozen=True, array_like=True, tag=102):
 
 
 class Settlement(Value, frozen=True):
-    """A worker's report of how an attempt ended. Without `retry_after_ms`, the backoff applies."""
+    """A worker's report of how an attempt ended. Without `retry_after_ms`, the backoff applies.
+
+    The broker itself sets `is_excused`, on a release that must not count toward `max_starts`.
+    """
 
     number: int
     created_ms: int
@@ -124,6 +127,7 @@ class Settlement(Value, frozen=True):
     cancel_calls: bool = False
     discards_path: bool = False
     timed_out: bool = False
+    is_excused: bool = False
 
 
 class Retention(Value, frozen=True):

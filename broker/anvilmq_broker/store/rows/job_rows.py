@@ -106,6 +106,7 @@ def job_flags(job: Job) -> int:
         bits |= (schema.COMPENSATES if job.compensates else 0) | (
             schema.COMPENSATING if job.compensating else 0
         )
+    bits |= job.excused_starts << schema.EXCUSED_SHIFT
     if job.flow is None:
         return bits
     return (
@@ -185,7 +186,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         compensates=bool(flags & schema.COMPENSATES),
         compensating=bool(flags & schema.COMPENSATING),
         timed_out=bool(flags & schema.TIMED_OUT),
-        graph_flags=flags >> schema.GRAPH_SHIFT,
+        graph_flags=flags >> schema.GRAPH_SHIFT & schema.GRAPH_MASK,
+        excused_starts=flags >> schema.EXCUSED_SHIFT,
         **fields,
     )
 

@@ -22,6 +22,7 @@ from anvilmq_broker.store.handlers.queues import limits
 from anvilmq_broker.store.handlers.running import reports
 from anvilmq_broker.store.handlers.running.completions import Completions
 from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import group_rows
 from anvilmq_broker.store.transaction import Transaction
 
 _Responses = dict[tuple[int, str, int], int]
@@ -127,6 +128,18 @@ def _settle_rest(
     return Applied(Settled(bytes(states), rejected), effects)
 
 
+def _is_backing_off(tx: Transaction, job: Job) -> bool:
+    """Return whether RateLimitFor has stopped the job's queue or its group (rule 1.7)."""
+    queue = tx.get_or_create_queue(job.queue)
+    controls = tx.controls(queue)
+    if controls.limited_until_ms > tx.now_ms:
+        return True
+    if not job.group_id:
+        return False
+    groups = group_rows.load(tx.db, queue.id, controls.settings, [job.group_id])
+    return any((group.limited_until or 0) > tx.now_ms for group in groups)
+
+
 def _settle_one(
     tx: Transaction,
     changes: ChangeBuffer,
@@ -165,6 +178,8 @@ def _settle_one(
             item = msgspec.structs.replace(
                 item, delay_ms=holds.record(tx, [job], item.reason)[job.number]
             )
+        if item.outcome == SettleOutcome.RELEASE and not item.no_handler:
+            item = msgspec.structs.replace(item, is_excused=_is_backing_off(tx, job))
         change = execution.settle(job, item, tx.context)
         changes.apply(change)
         if item.discarded_failures and not job.cancel_requested:
