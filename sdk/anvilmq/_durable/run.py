@@ -112,8 +112,11 @@ class Run:
         """Return whether the error requests another run. In a strict handler, a step's last try
         cannot.
         """
-        is_exhausted = self.attempt.definition.strict and error in self.replay.failures
-        return isinstance(error, Retry | Release | HandlerFailed) and not is_exhausted
+        if self.attempt.definition.strict and error in self.replay.failures:
+            return False
+        if isinstance(error, ExceptionGroup):
+            return all(map(self.asks_for_retry, error.exceptions))
+        return isinstance(error, Retry | Release | HandlerFailed)
 
     def warn(self, text: str) -> None:
         """Write a warning to the job's log and to the worker's, once in each run."""

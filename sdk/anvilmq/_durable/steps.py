@@ -14,11 +14,11 @@ from collections.abc import Callable, Generator, Iterator
 from concurrent import futures
 from typing import Any, Final, NamedTuple, cast
 
-from anvilmq import durations, options, outcomes
+from anvilmq import durations, options
 from anvilmq._durable import arguments, saved_failures, step_types, step_values
 from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.run import LAST_TRY_NEXT, Run
-from anvilmq._jobs import error_reports
+from anvilmq._jobs import error_reports, retry_rules
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._jobs.thread_interrupts import InterruptibleCall, call_interruptibly
 from anvilmq._transport import threads
@@ -186,9 +186,7 @@ class Step:
             if self._owns_failures:
                 run.check()
                 run.compensation_left_s()
-            if not self._owns_failures or isinstance(
-                error, outcomes.Release | outcomes.AwaitChildren
-            ):
+            if not self._owns_failures or retry_rules.postponement(error) is not None:
                 run.unreserve(self._name)
                 if not self._is_nested:
                     run.leave_history()
@@ -206,11 +204,7 @@ class Step:
         is_last = (
             tries >= policy.max_attempts
             or isinstance(error, asyncio.CancelledError)
-            or (isinstance(error, outcomes.HandlerFailed) and error.permanent)
-            or (
-                not isinstance(error, outcomes.Retry)
-                and error_reports.is_non_retryable(attempt, error)
-            )
+            or retry_rules.is_non_retryable(attempt, error)
         )
         record.kind, record.name, record.tries = (
             types.CHECKPOINT_KIND_STEP_FAILURE,
@@ -222,12 +216,9 @@ class Step:
         )
         record.error.CopyFrom(error_reports.describe(error))
         record.value = LAST_TRY_NEXT if tries + 1 == policy.max_attempts else b""
-        if (
-            isinstance(error, outcomes.Retry | outcomes.HandlerFailed)
-            and error.after_ms is not None
-        ):
+        if (delay_ms := retry_rules.requested_delay_ms(error)) is not None:
             record.backoff.CopyFrom(
-                types.Backoff(kind=types.BACKOFF_KIND_FIXED, delay_ms=error.after_ms, jitter=0)
+                types.Backoff(kind=types.BACKOFF_KIND_FIXED, delay_ms=delay_ms, jitter=0)
             )
         elif policy.HasField("backoff"):
             record.backoff.CopyFrom(policy.backoff)

@@ -1,4 +1,4 @@
-"""Describes a handler's exceptions to the broker, and decides whether they are retried."""
+"""Describes a handler's exceptions to the broker."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import Final
 
 from anvilmq import errors, outcomes
 from anvilmq._codec.option_values import storable_text
-from anvilmq._jobs.attempts import Attempt
 from anvilmq_proto.v1 import types_pb2 as types
 
 MAX_TYPE_BYTES: Final = 255
@@ -19,14 +18,6 @@ _CALLERS: Final = (
     "anvilmq._durable.steps",
     "anvilmq._transport.routines",
 )
-
-
-def is_non_retryable(attempt: Attempt, error: BaseException) -> bool:
-    """Return whether the error ends a job or a step even if it has attempts left."""
-    definition = attempt.definition
-    if error is attempt.codec_error or isinstance(error, (outcomes.Fail, *definition.no_retry_on)):
-        return True
-    return definition.retry_on is not None and not isinstance(error, definition.retry_on)
 
 
 def describe(error: BaseException) -> types.JobError:

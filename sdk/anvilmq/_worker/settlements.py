@@ -13,8 +13,9 @@ from anvilmq import errors, outcomes
 from anvilmq._codec.option_values import storable_text
 from anvilmq._durable import patches
 from anvilmq._durable.replay import Replay, is_only
+from anvilmq._jobs import retry_rules
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
-from anvilmq._jobs.error_reports import describe, is_non_retryable
+from anvilmq._jobs.error_reports import describe
 from anvilmq._transport.retry import is_transient
 from anvilmq._transport.routines import Routine
 from anvilmq._worker import logs
@@ -33,6 +34,10 @@ class UncountedRelease(outcomes.Release):
     """A release that does not count toward the job's `max_starts`."""
 
 
+class NoHandler(outcomes.Release):
+    """A release by a handler that stands for several job names, but not for this job's."""
+
+
 def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
     """Map an exception to an outcome. A lost lease takes precedence over any exception."""
     cause = attempt.cause
@@ -41,15 +46,16 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
     try:
         if isinstance(error, asyncio.CancelledError) and cause is not None:
             return interrupted(attempt, error)
-        if isinstance(error, outcomes.Retry):
-            return fail(attempt, error, retry_after_ms=error.after_ms)
-        if isinstance(error, outcomes.HandlerFailed):
-            return fail(
-                attempt, error, non_retryable=error.permanent, retry_after_ms=error.after_ms
+        request = retry_rules.postponement(error)
+        if isinstance(request, outcomes.Release):
+            return release(
+                attempt,
+                str(request.reason),
+                delay_ms=request.delay_ms,
+                error=error,
+                no_handler=isinstance(request, NoHandler),
             )
-        if isinstance(error, outcomes.Release):
-            return release(attempt, str(error.reason), delay_ms=error.delay_ms, error=error)
-        if isinstance(error, outcomes.AwaitChildren):
+        if request is not None:
             return await_children(attempt, error)
         if (
             attempt.replay is not None
@@ -57,10 +63,15 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
             and is_only(error, outcomes.Suspended)
         ):
             return suspend(attempt, attempt.replay, error)
-        final = is_non_retryable(attempt, error)
+        final = retry_rules.is_non_retryable(attempt, error)
+        return fail(
+            attempt,
+            error,
+            non_retryable=final,
+            retry_after_ms=retry_rules.requested_delay_ms(error),
+        )
     except BaseException as problem:  # noqa: BLE001 - a malformed outcome counts as an ordinary failure
         return fail(attempt, problem)
-    return fail(attempt, error, non_retryable=final)
 
 
 def conclude(attempt: Attempt, replay: Replay, ending: AttemptResult) -> Routine[AttemptResult]:
@@ -125,7 +136,7 @@ def _history_mismatch(attempt: Attempt, replay: Replay, ending: AttemptResult) -
     if isinstance(error, Exception) and not replay.suspended:
         if not ends_job:
             return ""  # The job will run again, and can reach the rest then.
-        is_deliberate = isinstance(error, outcomes.Outcome)
+        is_deliberate = is_only(error, outcomes.Outcome)
         if attempt.definition.strict and not is_deliberate:
             skipped = replay.history.unreached()
             if skipped:

@@ -26,6 +26,7 @@ from anvilmq import _codec, errors, outcomes
 from anvilmq._jobs import error_reports
 from anvilmq._jobs.thread_interrupts import call_interruptibly
 from anvilmq._worker.dispatcher import UNKNOWN_DELAY_MS
+from anvilmq._worker.settlements import NoHandler
 from anvilmq.app import Anvil
 from anvilmq.context import Job
 from anvilmq.contrib import django_outbox
@@ -245,9 +246,7 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         """Run one attempt of a task, and send Django's signals."""
         if (task := self._load(job.queue, job.name)) is None:
             _log.warning("job_not_known: no task at %s, returning the job to the queue", job.name)
-            raise outcomes.Release(
-                "the worker has no handler for this job", delay=f"{UNKNOWN_DELAY_MS}ms"
-            )
+            raise NoHandler("the worker has no handler for this job", delay=f"{UNKNOWN_DELAY_MS}ms")
         result = self._running(task, job, arguments)
         _signals.task_started.send(type(self), task_result=result)
         context = [_base.TaskContext(task_result=result)] if task.takes_context else []

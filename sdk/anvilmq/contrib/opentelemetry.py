@@ -12,10 +12,11 @@ from opentelemetry.propagators.textmap import Getter
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 
 from anvilmq._durable.replay import is_only
+from anvilmq._jobs import retry_rules
 from anvilmq._version import __version__
 from anvilmq.context import Job
 from anvilmq.middleware import Enqueue, Middleware
-from anvilmq.outcomes import AwaitChildren, CancelRequested, Release, Suspended
+from anvilmq.outcomes import CancelRequested, Release, Suspended
 
 __all__ = ["OpenTelemetryMiddleware"]
 
@@ -86,14 +87,13 @@ class OpenTelemetryMiddleware(Middleware):
         with self._attempt_span(job) as span:
             try:
                 yield
-            except (Release, AwaitChildren) as outcome:
-                span.set_attribute(
-                    "anvilmq.outcome",
-                    "released" if isinstance(outcome, Release) else "waiting_children",
-                )
-                raise
             except BaseException as error:
-                if is_only(error, Suspended):
+                request = retry_rules.postponement(error)
+                if isinstance(request, Release):
+                    span.set_attribute("anvilmq.outcome", "released")
+                elif request is not None:
+                    span.set_attribute("anvilmq.outcome", "waiting_children")
+                elif is_only(error, Suspended):
                     span.set_attribute("anvilmq.outcome", "suspended")
                 elif is_only(error, CancelRequested):
                     span.set_attribute("anvilmq.outcome", "cancelled")

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, cast
 
+from anvilmq._jobs import retry_rules
 from anvilmq._jobs.attempts import Attempt, Reports
 from anvilmq.app import Anvil
 from anvilmq.context import Job
@@ -14,7 +15,6 @@ from anvilmq.local import step_names
 from anvilmq.local.attempts import Listener, fetch_lineage
 from anvilmq.local.bundle import Bundle
 from anvilmq.middleware import Middleware
-from anvilmq.outcomes import AwaitChildren, Release
 
 
 class HandlerReporter(Middleware):
@@ -56,13 +56,12 @@ class HandlerReporter(Middleware):
         attempt.reports = cast("Reports", _EchoingReports(reports, self._listener, path))
         try:
             yield
-        except AwaitChildren, Release:
-            raise  # The attempt has not failed.
         except asyncio.CancelledError:
             self._listener.stopped(path, job)
             raise
         except Exception as error:
-            self._listener.failed(path, job, error)
+            if retry_rules.postponement(error) is None:
+                self._listener.failed(path, job, error)
             raise
         finally:
             attempt.reports = reports
