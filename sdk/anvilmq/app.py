@@ -135,6 +135,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
 
         The handler takes `(job, args)`, and can omit either parameter or both. A single parameter
         is the job if it is annotated with `Job`, or is named `job` and has no annotation. The
+        first of two parameters must have such an annotation, or a name such as `job` or `ctx`. The
         annotation of `args` sets the payload type, and the return annotation sets the result type.
         A result over the size limit fails the job permanently. Async handlers run on the worker's
         event loop, and sync handlers run in threads.

@@ -581,7 +581,11 @@ class BulkRejected(AnvilError):
 
     Attributes:
         result: A `BulkResult` for the whole input. Its `errors` has the cause of each rejection.
+        is_permanent: Whether the broker would reject each of those jobs again. A handler that
+            raises such an error is not retried, because it would only add the other jobs again.
     """
+
+    is_permanent: bool = False
 
     def __init__(self, result: Any) -> None:
         rejected = result.errors
@@ -591,6 +595,8 @@ class BulkRejected(AnvilError):
             f"The first is at index {index}: {rejected[index]}"
         )
         self.result = result
+        permanent = (InvalidArgument, AlreadyExists, PermissionDenied, OutOfRange, Unimplemented)
+        self.is_permanent = all(isinstance(error, permanent) for error in rejected.values())
 
 
 class SettingInvalid(AnvilError, ValueError):

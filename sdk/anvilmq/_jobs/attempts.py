@@ -73,8 +73,9 @@ class Attempt(msgspec.Struct, eq=False):
             safely read a stale value, because the I/O thread decides whether the outcome is sent.
         first_task: The task in which an async handler starts. Until the handler first awaits, it
             shares that task with other jobs, and `task` is not set.
-        codec_error: An error that a retry cannot fix, such as one from decoding the payload or
-            encoding the result.
+        codec_error: An error that a retry cannot fix, such as one from encoding the result.
+        payload_error: Why the payload could not be decoded. The job is retried even if
+            `retry_on` omits the error, because a worker with newer code may accept the payload.
         thread_id: The thread that runs a sync handler.
         has_raised_interrupt: Whether a sync handler has been given `Interrupted`. Raising it again
             would break the handler's clean-up.
@@ -106,6 +107,7 @@ class Attempt(msgspec.Struct, eq=False):
     task: asyncio.Task[None] | None = None
     first_task: asyncio.Task[None] | None = None
     codec_error: BaseException | None = None
+    payload_error: BaseException | None = None
     thread_id: int = 0
     coroutine: Coroutine[Any, Any, Any] | None = None
     finished: bool = False

@@ -11,6 +11,7 @@ In an exception group, the most serious member decides, so the order of the memb
 from __future__ import annotations
 
 from anvilmq._jobs.attempts import Attempt
+from anvilmq.errors import BulkRejected
 from anvilmq.outcomes import (
     AwaitChildren,
     CancelRequested,
@@ -80,5 +81,9 @@ def is_non_retryable(
     permanent_types = (Fail, *definition.no_retry_on)
     if error is attempt.codec_error or any(isinstance(one, permanent_types) for one in nesting):
         return True
+    if error is attempt.payload_error:
+        return False
     retried_types = definition.retry_on
+    if isinstance(error, BulkRejected) and error.is_permanent:
+        return BulkRejected not in (retried_types or ())
     return retried_types is not None and not any(isinstance(one, retried_types) for one in nesting)

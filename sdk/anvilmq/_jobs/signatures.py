@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import functools
 import inspect
-import logging
 import re
 import typing
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from anvilmq._codec import type_hints
+from anvilmq._codec import declared_types, type_hints
 from anvilmq._durable.api import DurableCalls
 
-_log = logging.getLogger("anvilmq")
+_JOB_NAME: Final = re.compile(r"^_|^j$|(job|task|self|ctx|context)(?!.*_(id|name|type)s?$)")
 
 
 class Signature(NamedTuple):
@@ -62,13 +61,10 @@ def read(fn: Callable[..., Any]) -> Signature:
         return Signature(False, None)
     if len(named) == 1:
         return Signature(True, None) if _is_job(fn, named[0]) else Signature(False, named[0].name)
-    if not _may_be_a_job(named[0]):
-        _log.warning(
-            "handler_signature_suspicious: %s receives the Job as %r and the whole payload as %r. Define it as"
-            " (job: Job, args), and pass several values in one dataclass or dictionary.",
-            name,
-            named[0].name,
-            named[1].name,
+    if not _may_be_a_job(fn, named[0]):
+        raise TypeError(
+            f"{name} would receive the Job as {named[0].name!r} and the whole payload as {named[1].name!r}. Define"
+            " it as (job: Job, args), and pass several values in one dataclass or dictionary."
         )
     return Signature(True, named[1].name)
 
@@ -86,11 +82,24 @@ def _is_job(fn: Callable[..., Any], parameter: inspect.Parameter) -> bool:
         return re.fullmatch(r"['\"]?(anvilmq\.)?Job['\"]?", str(text)) is not None
     if annotation is Any:
         return parameter.name.lstrip("_") == "job"
-    members = (annotation, *typing.get_args(annotation))
+    members = declared_types.plain_members(annotation)
     return any(type(member) is type and issubclass(member, DurableCalls) for member in members)
 
 
-def _may_be_a_job(parameter: inspect.Parameter) -> bool:
+def _may_be_a_job(fn: Callable[..., Any], parameter: inspect.Parameter) -> bool:
+    """Return whether the first of two parameters can be meant for the job."""
+    has_job_name = _JOB_NAME.search(parameter.name) is not None
     if parameter.annotation is parameter.empty:
-        return re.search(r"^_|^j$|job|task|self|ctx|context", parameter.name) is not None
-    return re.search(r"Job|\bAny\b|\bobject\b", str(parameter.annotation)) is not None
+        return has_job_name
+    try:
+        annotation = type_hints.resolve(fn, parameter.name, "")
+    except TypeError:  # It is imported only for type checking, or is defined later.
+        return has_job_name or "Job" in str(parameter.annotation)
+    return any(map(_accepts_job, declared_types.plain_members(annotation)))
+
+
+def _accepts_job(annotation: Any) -> bool:
+    cls = declared_types.class_of(annotation)
+    if cls in (Any, object) or not isinstance(cls, type):
+        return cls is not typing.Literal
+    return typing.is_protocol(cls) or issubclass(cls, DurableCalls)

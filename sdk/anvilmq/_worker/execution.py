@@ -219,7 +219,7 @@ class AttemptExecutor:
                 delivery.data, delivery.content_type, attempt.definition.payload_type, self._codec
             )
         except errors.PayloadInvalid as error:
-            attempt.codec_error = error
+            attempt.payload_error = error
             raise
         return value
 

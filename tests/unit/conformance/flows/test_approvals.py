@@ -287,7 +287,9 @@ def test_an_approval_in_a_called_graph_belongs_to_that_graphs_queue(store):
 @pytest.mark.parametrize("value", [b"false", b" false\n"])
 def test_false_does_not_approve_a_step(store, value):
     root = gates(store).ref
-    assert store.send(SendSignal(root, "gate-0", value)).field == "value"
+    rejection = store.send(SendSignal(root, "gate-0", value))
+    assert rejection.field == "value"
+    assert rejection.message == "value: false would approve the step; reject the step instead"
     assert store.send(DecideApproval(root, "gate-0", True, value=value)).field == "value"
     assert store.claim() == []
     store.send(SendSignal(root, "gate-0", b'{"value": false}'))

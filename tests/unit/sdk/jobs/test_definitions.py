@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import logging
+from typing import Protocol
 
 import pytest
 
@@ -115,19 +116,44 @@ async def test_retry_message_includes_its_cause(app):
             await (await call.add(None)).result()
 
 
+type Context = Job
+
+
+class Reporting(Protocol):
+    def log(self, line: str) -> None: ...
+
+
+def define(app, signature):
+    exec(f"@app.job(queue='q')\ndef add({signature}): ...", {**globals(), "app": app})
+
+
 @pytest.mark.parametrize(
-    ("signature", "warns"),
+    "signature",
+    ["x, y", "job: int, y", "account: int, dry_run=False", "job_id, force=False", "x: 'Order', y"],
+)
+def test_handler_that_would_get_the_job_as_its_first_value_is_rejected(app, signature):
+    with pytest.raises(
+        TypeError, match=r"would receive the Job as .* Define it as \(job: Job, args"
+    ):
+        define(app, signature)
+
+
+@pytest.mark.parametrize(
+    "first",
     [
-        ("x, y", True),
-        ("job: int, y", True),
-        ("job, y", False),
-        ("_, y", False),
-        ("x: 'anvilmq.Job', y", False),
+        "job",
+        "_",
+        "ctx",
+        "x: 'anvilmq.Job'",
+        "x: Job | None",
+        "x: Context",
+        "x: Reporting",
+        "x: object",
     ],
 )
-def test_first_parameter_that_is_not_a_job_is_reported(app, caplog, signature, warns):
-    exec(f"@app.job(queue='q')\ndef add({signature}): ...", {"app": app})
-    assert ("handler_signature_suspicious" in caplog.text) == warns
+def test_job_parameter_is_recognized_by_its_annotation_or_name(app, first):
+    define(app, f"{first}, y")
+    assert [definition.name for definition in app.registry] == ["add"]
 
 
 @pytest.mark.parametrize("interactive", [True, False])

@@ -302,6 +302,13 @@ async def test_preview_uses_the_schedule_time_zone(harness: SdkHarness) -> None:
     assert preview.ticks == [AT + timedelta(milliseconds=100)]
 
 
+async def test_catch_up_rejects_none_and_names_the_policy(harness: SdkHarness) -> None:
+    spec = harness.app.ref("mail", "digest").spec(None)
+    with pytest.raises(TypeError, match='Use "none" to skip missed runs'):
+        await harness.app.schedule("digest", spec, every="1h", catch_up=None)  # type: ignore[arg-type]
+    assert (await harness.app.schedule("digest", spec, every="1h")).catch_up == "latest"
+
+
 async def test_preview_rejects_invalid_options(harness: SdkHarness) -> None:
     with pytest.raises(TypeError, match="unknown schedule option 'cuont'"):
         await harness.app.preview(every="5m", cuont=3)  # type: ignore[call-arg]

@@ -218,7 +218,7 @@ async def test_fail_is_not_retryable(harness: ExecutorHarness) -> None:
     )
 
 
-async def test_invalid_payload_fails_permanently_with_the_field_path(
+async def test_invalid_payload_fails_the_attempt_with_the_field_path(
     harness: ExecutorHarness,
 ) -> None:
     async def handler(job: Job, args: Args) -> None:
@@ -227,7 +227,7 @@ async def test_invalid_payload_fails_permanently_with_the_field_path(
     message = settlement(
         await harness.run(harness.attempt(handler, Args, data=b'{"width": "wide"}'))
     )
-    assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
+    assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
     assert "$.width" in message.error.message
 
 

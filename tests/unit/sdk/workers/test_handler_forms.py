@@ -126,7 +126,7 @@ async def test_failure_callback_runs_once_after_the_last_attempt(
     assert calls == [
         ("fail", 1, Fail),
         ("raise", 2, ConnectionError),
-        (None, 1, anvilmq.PayloadInvalid),
+        (None, 2, anvilmq.PayloadInvalid),
     ]
     assert errors == ["Fail", "ConnectionError", "anvilmq.errors.PayloadInvalid"]
     assert caplog.text.count("failure_callback_failed") == 3

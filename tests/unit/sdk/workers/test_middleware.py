@@ -51,11 +51,11 @@ async def test_middleware_nests_in_order_in_the_handlers_thread(app, thread_id):
     assert events == ["enter outer", "enter inner", "exit inner", "exit outer"]
 
 
-async def test_middleware_sees_an_invalid_payload_which_is_not_retried(app, thread_id):
+async def test_middleware_sees_an_invalid_payload(app, thread_id):
     app.add_middleware(recorder := Recorder())
     async with testing.env(app):
         with pytest.raises(JobFailed):
-            await (await thread_id.add("one")).result()
+            await (await thread_id.add("one", max_attempts=1)).result()
     assert recorder.events == ["enter recorder", "PayloadInvalid"]
 
 

@@ -22,7 +22,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 _FALSE_APPROVAL: Final = Rejection(
     "INVALID_FIELD",
-    'value: false would approve the step; reject the step instead, or send {"value": false} to approve it',
+    "value: false would approve the step; reject the step instead",
     "value",
 )
 
