@@ -13,6 +13,8 @@ from tests.support.git_history import PREVIOUS_VERSION, ROOT
 NODE_SOURCE = (ROOT / "clients/node/src/transport/versions.ts").read_text()
 
 SAFE_TO_IGNORE = {
+    # The calls of a cancelled job keep running, as they did in the previous release.
+    "AddFlowMergeRequest.cancel_with_caller",
     # Without the hash, a worker only matches saved work by name, as the previous release did.
     "StepResult.arguments_hash",
     "Wait.arguments_hash",

@@ -241,7 +241,7 @@ class Workload:
                 "key": name
             }
             if await world.call(
-                "AddFlowMerge", lease=lease, call=True, children=[child]
+                "AddFlowMerge", lease=lease, call=True, cancel_with_caller=True, children=[child]
             ) and specs.flip(0.7):
                 ending = {
                     "outcome": "SUSPEND",

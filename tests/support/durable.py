@@ -45,8 +45,8 @@ def for_message(name, message, timeout_ms=None):
     return NewWait(Kind.MESSAGE_WAIT, name, timeout_ms, signals=(message,))
 
 
-def call(store, delivery, *children):
-    return store.send(MergeFlow(flat(*children), lease=lease(delivery), call=True))
+def call(store, delivery, *children, **options):
+    return store.send(MergeFlow(flat(*children), lease=lease(delivery), call=True, **options))
 
 
 def suspend(delivery, *waits):

@@ -138,6 +138,12 @@ def step_active(job: Job, step: str) -> Rejection:
     return _wrong_state("JOB_ACTIVE", job, problem, "job_id")
 
 
+def call_stopping(job: Job) -> Rejection:
+    """Reject a retry whose handler would find one of its calls cancelled a moment later."""
+    problem = "was cancelled together with its caller, and has not stopped yet; wait for it to finish, and retry again"
+    return _wrong_state("JOB_ACTIVE", job, problem, "job_id")
+
+
 def cleaning_up(job: Job) -> Rejection:
     """Reject a retry of the steps of a graph whose clean-up has not finished."""
     problem = "has not finished cleaning up; wait for it to finish, or stop it with `anvilmq job cancel --force`"

@@ -69,7 +69,7 @@ class AddFlowBulkResponse(_message.Message):
     def __init__(self, flows: _Optional[_Iterable[_Union[AddedFlow, _Mapping]]] = ...) -> None: ...
 
 class AddFlowMergeRequest(_message.Message):
-    __slots__ = ("key", "lease", "job_id", "children", "call")
+    __slots__ = ("key", "lease", "job_id", "children", "call", "cancel_with_caller")
     class KeyTarget(_message.Message):
         __slots__ = ("queue", "name", "idempotency_key")
         QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -84,12 +84,14 @@ class AddFlowMergeRequest(_message.Message):
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     CALL_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_WITH_CALLER_FIELD_NUMBER: _ClassVar[int]
     key: AddFlowMergeRequest.KeyTarget
     lease: _types_pb2.Lease
     job_id: str
     children: _containers.RepeatedCompositeFieldContainer[_types_pb2.FlowNode]
     call: bool
-    def __init__(self, key: _Optional[_Union[AddFlowMergeRequest.KeyTarget, _Mapping]] = ..., lease: _Optional[_Union[_types_pb2.Lease, _Mapping]] = ..., job_id: _Optional[str] = ..., children: _Optional[_Iterable[_Union[_types_pb2.FlowNode, _Mapping]]] = ..., call: _Optional[bool] = ...) -> None: ...
+    cancel_with_caller: bool
+    def __init__(self, key: _Optional[_Union[AddFlowMergeRequest.KeyTarget, _Mapping]] = ..., lease: _Optional[_Union[_types_pb2.Lease, _Mapping]] = ..., job_id: _Optional[str] = ..., children: _Optional[_Iterable[_Union[_types_pb2.FlowNode, _Mapping]]] = ..., call: _Optional[bool] = ..., cancel_with_caller: _Optional[bool] = ...) -> None: ...
 
 class AddFlowMergeResponse(_message.Message):
     __slots__ = ("flow_id", "target_job_id", "target_state", "children", "existing")

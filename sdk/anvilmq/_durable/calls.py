@@ -165,6 +165,7 @@ def _add(run: Run, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
             request = flow_calls.call_under(
                 lease, {name: prepared[0]} if isinstance(spec, Spec) else {}
             )
+            request.cancel_with_caller = attempt.definition.strict
             if not isinstance(spec, Spec):
                 spec._put(request.children.add(key=name), prepared)  # noqa: SLF001
             add = partial(requests.add, request)

@@ -286,6 +286,7 @@ def observe(stored: Checkpoint | None, item: NewStep, now_ms: int) -> Checkpoint
         ended_at_ms=ended_at_ms or now_ms,
         signals=wait.details.signals,
         arguments_hash=_first_hash(wait, item.details.arguments_hash),
+        cancel_with_caller=wait.details.cancel_with_caller,
     )
     return replace(
         wait,

@@ -58,11 +58,13 @@ class Details(Value, frozen=True):
         signals: The names that a MESSAGE_WAIT or ANY_WAIT accepts.
         abandoned: Whether the handler no longer waited for this when it last suspended, or need not
             reach it again.
-        ended_job: Whether this failure ended the job, so that a manual retry discards it.
+        ended_job: Whether this failure ended the job, or this call was cancelled together with the
+            job. A manual retry then runs it again.
         required_after_turn: The turn from which a strict run must reach this before it starts new
             work (rule 10.13).
         dated: Whether a sleep ends at an absolute time, which does not move with the clock.
         arguments_hash: The worker's hash of the arguments of a step or call, if it saves one.
+        cancel_with_caller: Whether cancelling the job also cancels this call (rule 10.5).
     """
 
     ended_at_ms: int = 0
@@ -79,6 +81,7 @@ class Details(Value, frozen=True):
     required_after_turn: int | None = None
     dated: bool = False
     arguments_hash: int | None = None
+    cancel_with_caller: bool = False
 
 
 class Checkpoint(Value, frozen=True):

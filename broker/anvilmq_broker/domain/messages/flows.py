@@ -76,6 +76,7 @@ class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
     allowed: list[str] | None = None
     call: bool = False
     job: JobRef | None = None
+    cancel_with_caller: bool = False
 
 
 class MergedFlow(msgspec.Struct, frozen=True, array_like=True, tag=116):

@@ -162,9 +162,10 @@ async def add_flow_merge(
     if request.call:
         _check_call(request)
     nodes = parser_for(context, call).read_merge(request)
-    result = await context.submit(
-        MergeFlow(nodes, key, lease, call.allowed, request.call, job=job), MergedFlow, call.source
+    merge = MergeFlow(
+        nodes, key, lease, call.allowed, request.call, job, request.cancel_with_caller
     )
+    result = await context.submit(merge, MergedFlow, call.source)
     return pb.AddFlowMergeResponse(
         flow_id=format_job_id(result.flow),
         target_job_id=format_job_id(result.target),

@@ -123,7 +123,8 @@ export class Calls {
   async #merge(children: CallNode[]): Promise<void> {
     const { connection, attempt } = this.run;
     const lease = { jobId: attempt.jobId, leaseToken: attempt.leaseToken };
-    await connection.call("AddFlowMerge", { lease, children, call: true });
+    const cancelWithCaller = attempt.isStrict;
+    await connection.call("AddFlowMerge", { lease, children, call: true, cancelWithCaller });
   }
 
   async #findChild({ name, turn, value, contentType }: api.Checkpoint): Promise<ChildOutcome> {

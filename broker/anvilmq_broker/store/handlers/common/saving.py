@@ -196,7 +196,8 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
     """Update the job counts, the event log and the queue's cached next ready time.
 
     A finished job is also noted in `tx.staged`. Later in the transaction, its deduplication ID is
-    released, and the durable handler that called it, if any, is woken.
+    released, and the durable handler that called it, if any, is woken. The calls of a cancelled job
+    are cancelled then too.
     """
     before = change.before
     after = change.job
@@ -205,6 +206,8 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
         tx.count(queue.id, before.state, -1)
         tx.count(queue.id, after.state, 1)
     change.log_event(tx.log)
+    if after.durable and _abandons_calls(change):
+        tx.staged.cancelled_callers.append(after.number)
     if before.ready_at_ms is not None:
         # The job may have been first in its queue, so the cached time must be read again.
         tx.set_next_ready_at(queue, UNKNOWN)
@@ -222,6 +225,19 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
         # A job in a group is queued separately, when its turn in the group comes.
         if after.ready_at_ms is not None and not after.group_id:
             tx.mark_queued(queue, after.ready_at_ms)
+
+
+def _abandons_calls(change: Change) -> bool:
+    """Return whether the change cancels a job that may have calls, and that does not compensate.
+
+    A running handler can make another call before it stops, so both the request and the end count.
+    """
+    job = change.job
+    if job.flow is None or job.is_jobless or job.compensates:
+        return False
+    if change.ended:
+        return job.state is State.CANCELLED
+    return job.cancel_requested and not change.before.cancel_requested
 
 
 def _count_if_own_retention(tx: Transaction, queue: Queue, ended: Job, change: int) -> None:

@@ -50,26 +50,15 @@ def discard_path(tx: Transaction, job: Job, since_ms: int) -> None:
 
 
 def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None) -> list[Job]:
-    """Return the jobs to retry together with these: the called jobs that made them fail, and their
-    failed descendants.
+    """Return the jobs to retry together with these: the called jobs that made them fail or were
+    cancelled with them, and their failed descendants.
     """
     retried: dict[int, Job] = {}
-    callers = [job.number for job in jobs if job.durable]
+    callers = [job for job in jobs if job.durable]
     while callers:
-        stored = checkpoint_rows.load(tx.db, callers, steps=False).values()
-        called = [
-            call.child.number
-            for calls in stored
-            for call in calls
-            if call.child and call.details.ended_job
-        ]
-        level = (
-            [child for child in tx.load_many(called) if _is_retryable(child, allowed)]
-            if called
-            else []
-        )
+        level = _unsuccessful_calls(tx, callers, allowed)
         callers = []
-        for job in level:
+        for job, scope in level:
             # A child that this job called is retried only if it made this job fail, which the next
             # round finds out.
             tree = subtrees.load(tx, [job])
@@ -79,13 +68,41 @@ def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None
                 if (
                     tree.parents[node.number] in chosen
                     and not node.called
-                    and _is_retryable(node, allowed)
+                    and _is_retryable(node, scope)
                 ):
                     chosen[node.number] = node
-            callers += [node.number for node in chosen.values() if node.durable]
+            callers += [node for node in chosen.values() if node.durable]
             retried |= chosen
     given = {job.number for job in jobs}
     return [retried[number] for number in sorted(retried.keys() - given, reverse=True)]
+
+
+def _unsuccessful_calls(
+    tx: Transaction, callers: Sequence[Job], allowed: list[str] | None
+) -> list[tuple[Job, list[str] | None]]:
+    """Return the called jobs to retry, each with the queues in which its descendants may be."""
+    stored = checkpoint_rows.load(tx.db, [job.number for job in callers], steps=False)
+    scopes: dict[int, list[str] | None] = {}
+    only_if_cancelled = set[int]()
+    for caller in callers:
+        for call in stored[caller.number]:
+            if call.child is None:
+                continue
+            if call.details.ended_job and call.status is Status.FAILED:
+                scopes[call.child.number] = allowed
+            elif call.details.ended_job:
+                # The caller's cancellation needed no access to the queue, so undoing it needs none.
+                scopes[call.child.number] = None
+            elif caller.state is State.CANCELLED and not call.details.turn:
+                # A cascade or the caller's compensation may have cancelled it.
+                scopes[call.child.number] = allowed
+                only_if_cancelled.add(call.child.number)
+    return [
+        (job, scopes[job.number])
+        for job in (tx.load_many(list(scopes)) if scopes else [])
+        if _is_retryable(job, scopes[job.number])
+        and (job.state is State.CANCELLED or job.number not in only_if_cancelled)
+    ]
 
 
 def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[Job]) -> list[Job]:
@@ -174,7 +191,12 @@ def _forget(tx: Transaction, job: Job, failures: Sequence[Checkpoint]) -> None:
             tx.db, [(job.number, checkpoints.with_details(old, abandoned=True)) for old in later]
         )
     calls = [
-        replace(old, status=Status.DONE, value=b"", details=Details())
+        replace(
+            old,
+            status=Status.DONE,
+            value=b"",
+            details=Details(cancel_with_caller=old.details.cancel_with_caller),
+        )
         for old in failures
         if old.kind is Kind.CALL
     ]

@@ -155,7 +155,7 @@ def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow)
         called = {
             key: JobRef(first_number + index, tx.now_ms) for key, index in child_indexes.items()
         }
-        calls.record(tx, target, called)
+        calls.record(tx, target, called, cancel_with_caller=command.cancel_with_caller)
         _record_template_uses(tx, nodes, first_number)
     effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))

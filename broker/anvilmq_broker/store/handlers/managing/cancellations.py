@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.flows import cleanup, graph, slots
@@ -17,11 +18,14 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import damage, saving, subtrees
+from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.managing import deadlines, slot_timeouts
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction
+
+_CALLER_CANCELLED: Final = "the job that called it was cancelled"
 
 
 def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
@@ -64,14 +68,24 @@ def cancel_calls(tx: Transaction) -> list[Effect]:
     numbers = tx.staged.cancelled_calls
     tx.staged.cancelled_calls = []
     effects: list[Effect] = []
-    while numbers:
-        called = tx.load_many(numbers)
-        trees = subtrees.load(tx, called)
-        _, _, new_effects = cancel_all(tx, trees.jobs, "the job that called it was cancelled")
+    for trees in calls.load_subtrees(tx, numbers):
+        _, _, new_effects = cancel_all(tx, trees.jobs, _CALLER_CANCELLED)
         effects += new_effects
-        # A load is limited in size, so it may cover only the first few jobs. `tops` lists those
-        # jobs, and the next round loads the rest.
-        numbers = [job.number for job in called[len(trees.tops) :]]
+    return effects
+
+
+def cancel_calls_of_callers(tx: Transaction) -> list[Effect]:
+    """Cancel the unfinished calls of the jobs in `tx.staged.cancelled_callers` (rule 10.5).
+
+    A call belongs to its caller, so the request's token need not cover the call's queue. A called
+    job that has calls of its own is staged in turn, unless it compensates.
+    """
+    effects: list[Effect] = []
+    while callers := sorted(set(tx.staged.cancelled_callers)):
+        tx.staged.cancelled_callers = []
+        for trees in calls.load_subtrees(tx, calls.abandon(tx, callers)):
+            _, _, new_effects = cancel_all(tx, calls.without_inner_calls(trees), _CALLER_CANCELLED)
+            effects += new_effects
     return effects
 
 

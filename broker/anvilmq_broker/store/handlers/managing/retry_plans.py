@@ -346,6 +346,8 @@ def _plan_calls(
             for job in outer.jobs
             if job.number not in outer.restarted and job.number not in done
         ]
+        if (stopping := calls.find_stopping(tx, callers)) is not None:
+            return rejections.call_stopping(stopping)
         called = [
             job for job in failures.failed_calls(tx, callers, allowed) if job.number not in planned
         ]
