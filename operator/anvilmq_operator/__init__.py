@@ -7,3 +7,7 @@ startup, so the process can be killed safely.
 In this package, a *definition* is a JobScheduler, FlowTemplate or Queue, which the broker stores a
 copy of.
 """
+
+from anvilmq_common import lazy_imports
+
+lazy_imports.exempt_anvilmq()

@@ -16,6 +16,8 @@ Names are imported on first use to keep `import anvilmq` fast.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from anvilmq_common import lazy_imports as _lazy_imports
+
 if TYPE_CHECKING:
     from anvilmq._version import __version__ as __version__
     from anvilmq.app import Anvil as Anvil
@@ -132,6 +134,8 @@ _MODULES = {
 _MODULE_BY_NAME = {name: module for module, names in _MODULES.items() for name in names}
 
 __all__ = sorted(_MODULE_BY_NAME.keys() - {"__version__"})  # noqa: PLE0605
+
+_lazy_imports.exempt_anvilmq()
 
 
 def __getattr__(name: str) -> object:
