@@ -171,6 +171,7 @@ node:
   run:
     - ANVILMQ_TEST_THOROUGH=only make e2e-node
     - DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=1000 make e2e-node ARGS="-k 'both_sides and bullmq-programs'"
+    - ANVILMQ_TEST_TYPES=1000 make e2e-node ARGS="-k 'suite and values'"
 
 proxies:
   tests: Both SDKs behind nginx, HAProxy and Traefik, across restarts, dropped connections and large results

@@ -130,7 +130,6 @@ const MISTAKES: [(job: Job) => unknown, RegExp][] = [
     /second argument of step "a": must be a function/,
   ],
   [(job) => job.step("a", () => 1).then(() => job.sleep("a", 1)), /"a" has already been used/],
-  [(job) => job.step("a", () => 1n), /result of step "a": must be serializable as JSON/],
   [(job) => job.step("a", () => "x".repeat(300_000)), /Store it elsewhere/],
   [
     (job) => Promise.all(range(11).map((index) => job.step(`${index}`, () => "x".repeat(200_000)))),
@@ -609,4 +608,18 @@ test("a winner that is retried still wins its race", async (t) => {
 
   await job.waitUntilFinished();
   assert.deepEqual([...winners], ["winner"]);
+});
+
+test("a strict job's calls are cancelled and resumed with it", async (t) => {
+  for (const strict of [true, false]) {
+    const { queue, work } = setup(t);
+    const called = setup(t).queue;
+    work((job) => job.call("store", { name: "store", queueName: called.name }), { strict });
+    const job = await queue.add("ingest", null);
+    await until(() => job.isDelayed());
+    await job.cancel();
+    assert.equal(await called.getWaitingCount(), strict ? 0 : 1);
+    await job.retry();
+    assert.equal(await called.getWaitingCount(), 1);
+  }
 });

@@ -2,12 +2,14 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import {
+  type Condition,
   chain,
   flowOutcome,
   Graph,
   item,
   parallel,
   param,
+  type Reference,
   templateRun,
   UnrecoverableError,
 } from "@anvilmq/client";
@@ -468,4 +470,34 @@ test("a truncated plan is rejected instead of passing for a complete one", async
     reason: "OUT_OF_RANGE",
     message: /more than 1 jobs/,
   });
+});
+
+test("a graph with a condition that && or || has dropped is refused", async (t) => {
+  const { queueName, flows } = setup(t);
+  const combinations: ((tests: Reference, scan: Reference) => Condition)[] = [
+    (tests, scan) => tests.isIn(true) && scan.isIn(true),
+    (tests, scan) => tests.orNull().at("count").greaterThan(0) && scan.isIn(true),
+    (_, scan) => param("stage").isIn("production") && scan.isIn(true),
+    (tests, scan) => [tests.isIn(true), scan.isIn(true)].reduce((first, second) => first || second),
+  ];
+  for (const combine of combinations) {
+    const graph = new Graph("release");
+    const tests = graph.step("tests", { queueName });
+    const scan = graph.step("scan", { queueName });
+    graph.step("deploy", { queueName, when: combine(tests.result, scan.result) });
+    await assert.rejects(flows.addGraph(graph), /no step uses a condition on .* \{ all: /);
+    await assert.rejects(flows.storeTemplate(queueName, graph), /no step uses a condition/);
+  }
+});
+
+test("a shared condition need not be used by every graph", async (t) => {
+  const { queueName, flows } = setup(t);
+  const conditions = ["staging", "production"].map((stage) => param("stage").isIn(stage));
+  for (const when of conditions) {
+    const graph = new Graph("release");
+    graph.step("deploy", { queueName, when });
+    await assert.doesNotReject(
+      flows.storeTemplate(queueName, graph, { params: { stage: "test" } }),
+    );
+  }
 });

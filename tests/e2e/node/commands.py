@@ -14,7 +14,7 @@ def environment(**settings):
 
 
 def _is_setting(name):
-    return name.startswith("ANVILMQ_") and name != "ANVILMQ_ORACLE_RUNS"
+    return name.startswith("ANVILMQ_") and name not in ("ANVILMQ_ORACLE_RUNS", "ANVILMQ_TEST_TYPES")
 
 
 def run(*command, cwd=CLIENT, timeout=280, **settings):

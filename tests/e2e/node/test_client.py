@@ -95,6 +95,24 @@ def test_expired_certificate(tmp_path):
     assert " fail 0" in output
 
 
+@pytest.mark.parametrize(("host", "expectation"), [("127.0.0.1", "named"), ("127.0.0.2", "other")])
+def test_tls_to_an_ip_address(tmp_path, host, expectation):
+    pair = self_signed("server", host, "anvilmq.invalid")
+    certificate, key = tmp_path / "server.crt", tmp_path / "server.key"
+    certificate.write_bytes(pair.certificate)
+    key.write_bytes(pair.key)
+    settings = {"ANVILMQ_TLS_CERT_FILE": str(certificate), "ANVILMQ_TLS_KEY_FILE": str(key)}
+    with BrokerProcess(tmp_path, settings=settings) as broker:
+        output = run(
+            "node",
+            PROGRAMS / "ip-address.js",
+            expectation,
+            ANVILMQ_URL=f"anvilmqs://{broker.url}",
+            ANVILMQ_CA_FILE=str(certificate),
+        )
+    assert " fail 0" in output
+
+
 def test_mutual_tls_and_token_files(tmp_path):
     for name in ("server", "client"):
         pair = self_signed(name, "localhost")

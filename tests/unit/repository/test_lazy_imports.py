@@ -15,7 +15,9 @@ print(Queue(queue="mail").queue, Status(code=5).code)
 """
 
 
-@pytest.mark.parametrize("package", ["anvilmq", "anvilmq_broker", "anvilmq_cli", "anvilmq_operator"])
+@pytest.mark.parametrize(
+    "package", ["anvilmq", "anvilmq_broker", "anvilmq_cli", "anvilmq_operator"]
+)
 def test_protobuf_modules_load_with_lazy_imports(package):
     finished = subprocess.run(
         [sys.executable, "-c", PROGRAM, package],

@@ -24,9 +24,9 @@ export type Saved<T> = T extends { toJSON(): infer Json }
         : T;
 
 /** The content type of a result that was lost or truncated. Its data is the reason. */
-const UNAVAILABLE = "text/vnd.anvilmq.unavailable";
+export const UNAVAILABLE = "text/vnd.anvilmq.unavailable";
 
-type Replacer = (key: string, value: unknown) => unknown;
+type Replacer = (this: Record<string, unknown>, key: string, value: unknown) => unknown;
 
 export function toJson(value: unknown, path: string, replacer?: Replacer): string {
   try {
@@ -42,23 +42,66 @@ export function encodePayload(value: unknown, path: string, replacer?: Replacer)
   return Buffer.from(toJson(value, path, replacer));
 }
 
+/** Returns why JSON would lose the contents of a value itself, without looking inside it. */
+function lossOf(value: unknown): string | undefined {
+  if (typeof value === "number")
+    return Number.isFinite(value) ? undefined : `${value}, which would arrive as null`;
+  if (typeof value !== "object" || value === null || Array.isArray(value)) return undefined;
+  if (Object.getPrototypeOf(value) === Object.prototype) return undefined;
+  if (value instanceof Date)
+    return Number.isNaN(value.getTime())
+      ? "an invalid Date, which would arrive as null"
+      : undefined;
+  if ("toJSON" in value) return undefined;
+  if (value instanceof Set) return "a Set, which would arrive as {}. Use Array.from()";
+  if (value instanceof Map) return "a Map, which would arrive as {}. Use Object.fromEntries()";
+  if (value instanceof Promise) return "a Promise, which would arrive as {}. Await it";
+  if (value instanceof RegExp) return "a RegExp, which would arrive as {}. Send its source";
+  if (value instanceof ArrayBuffer) return "an ArrayBuffer, which would arrive as {}. Use Base64";
+  if (Symbol.iterator in value && JSON.stringify(value) === "{}")
+    return "an iterable, which would arrive as {}. Use Array.from()";
+  return undefined;
+}
+
+function describeLoss(key: string | number, loss: string): string {
+  return `${key === "" ? "the value" : `"${key}"`} is ${loss}`;
+}
+
 /** A replacer that throws for a value whose contents JSON would lose. */
-export function rejectLosses(key: string, value: unknown): unknown {
-  const subject = key ? `"${key}"` : "the value";
-  if (value instanceof Set)
-    throw new TypeError(`${subject} is a Set, which would arrive as {}. Use Array.from()`);
-  if (value instanceof Map)
-    throw new TypeError(`${subject} is a Map, which would arrive as {}. Use Object.fromEntries()`);
-  if (typeof value === "number" && !Number.isFinite(value))
-    throw new TypeError(`${subject} is ${value}, which would arrive as null`);
+export function rejectLosses(this: Record<string, unknown>, key: string, value: unknown): unknown {
+  // An invalid Date has already become null.
+  const loss = lossOf(value ?? this[key]);
+  if (loss) throw new TypeError(describeLoss(key, loss));
   return value;
 }
 
-/** Like `encodePayload`, but throws for a Set, a Map or a number that is not finite. */
+/** Describes the first part of a value whose contents are missing from its JSON, if any. */
+export function findLoss(value: unknown, json: string): string | undefined {
+  // Each loss leaves one of these marks.
+  return json.includes("{}") || json.includes("null") ? search(value, "") : undefined;
+}
+
+/** Visits a value as `JSON.stringify` does, which is several times slower with a replacer. */
+function search(original: unknown, key: string | number): string | undefined {
+  const ownLoss = lossOf(original);
+  if (ownLoss) return describeLoss(key, ownLoss);
+  if (typeof original !== "object" || original === null || original instanceof Date)
+    return undefined;
+  const { toJSON } = original as { toJSON?: unknown };
+  const value = typeof toJSON === "function" ? toJSON.call(original, String(key)) : original;
+  if (value !== original) return search(value, key);
+  for (const name of Array.isArray(value) ? value.keys() : Object.keys(value)) {
+    const loss = search(value[name], name);
+    if (loss) return loss;
+  }
+  return undefined;
+}
+
+/** Like `encodePayload`, but throws for a value whose contents JSON would lose, such as a Map. */
 export function encodeWithoutLosses(value: unknown, path: string): Buffer {
   const json = toJson(value, path);
-  // A replacer is slow, and each value that this one rejects leaves one of these marks.
-  if (json.includes("{}") || json.includes("null")) toJson(value, path, rejectLosses);
+  const loss = findLoss(value, json);
+  if (loss) throw new TypeError(`${path}: must be serializable as JSON (TypeError: ${loss})`);
   return Buffer.from(json);
 }
 

@@ -1,8 +1,8 @@
 import { createHash } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { describeError } from "../attempts/attempt";
-import { AnvilError, isControlError, UnrecoverableError } from "../common/errors";
-import { decodePayload, encodePayload, type Init } from "../common/payloads";
+import { AnvilError, isControlError } from "../common/errors";
+import type { Init } from "../common/payloads";
 import { sleep } from "../common/timers";
 import { callable, shape } from "../common/validation";
 import * as api from "../generated/api";
@@ -15,6 +15,7 @@ import {
 } from "../producer/job-options";
 import { checkCheckpointName, currentStep, permanently, type Run } from "./run";
 import { decodeFailure, encodeFailure } from "./saved-failures";
+import { decodeResult, encodeResult, type StepValue } from "./step-values";
 
 /** The name of a step together with its own retry policy. */
 export interface StepOptions {
@@ -31,7 +32,6 @@ export interface StepOptions {
 
 const { STEP, STEP_FAILURE } = api.CheckpointKind;
 const { FAILED, PENDING } = api.CheckpointStatus;
-const MAX_VALUE_BYTES = 256 << 10;
 /** A longer backoff suspends the job instead of holding its worker slot. */
 const MAX_HELD_BACKOFF_MS = 2000;
 const MIN_EXTENSION_MS = 100;
@@ -84,14 +84,16 @@ export class Steps {
     const saved = run.find(STEP, name);
     if (saved) {
       await run.replay.receiveTurn(saved.turn);
-      return decodePayload(saved.value, saved.contentType);
+      return decodeResult(run, name, saved);
     }
     const backOff = () => run.park({ kind: STEP_FAILURE, name: failureName });
     if (failure?.status === PENDING) return backOff();
     await (isNested ? run.checkCanContinue() : run.start(name));
     for (let tries = (failure?.tries ?? 0) + 1; ; tries++) {
       const startedAt = performance.now();
-      const outcome = await run.replay.running(() => this.#try(options, () => fn(...args)));
+      const outcome = await run.replay.running(() =>
+        this.#try(options, isNested, () => fn(...args)),
+      );
       const ownsFailures = !isNested;
       const timing = ownsFailures && {
         afterTurn,
@@ -99,9 +101,9 @@ export class Steps {
       };
       if (outcome.value) {
         const turn = ownsFailures ? run.replay.newTurn() : 0;
-        await run.save({ name, value: outcome.value, turn, abandoned: isNested, ...timing });
+        await run.save({ name, ...outcome.value, turn, abandoned: isNested, ...timing });
         await run.replay.receiveTurn(turn);
-        return decodePayload(outcome.value);
+        return decodeResult(run, name, outcome.value);
       }
       const { thrown } = outcome;
       if (!ownsFailures || isControlError(thrown)) {
@@ -135,8 +137,9 @@ export class Steps {
 
   async #try(
     { name, timeout }: StepOptions,
+    isNested: boolean,
     call: () => unknown,
-  ): Promise<{ value?: Buffer; thrown?: unknown }> {
+  ): Promise<{ value?: StepValue; thrown?: unknown }> {
     const limitMs = Math.min(
       timeout || Number.POSITIVE_INFINITY,
       this.run.compensationLeftMs ?? Number.POSITIVE_INFINITY,
@@ -164,12 +167,7 @@ export class Steps {
         const start = () => currentStep.run({ run: this.run, name }, call);
         Promise.resolve(start()).then(resolve, reject);
       });
-      const value = permanently(() => encodePayload(result, `the result of step "${name}"`));
-      if (value.length <= MAX_VALUE_BYTES) return { value };
-      throw new UnrecoverableError(
-        `the result of step "${name}" is ${value.length} bytes, but the limit is ${MAX_VALUE_BYTES}. ` +
-          "Store it elsewhere and return a reference.",
-      );
+      return { value: encodeResult(this.run, name, result, isNested) };
     } catch (thrown) {
       return { thrown };
     } finally {

@@ -22,35 +22,44 @@ import {
 } from "../producer/job-options";
 import {
   Condition,
+  claimConditions,
   encodeWithReferences,
   item,
+  PATH,
   Reference,
   rejectUnknownProperties,
 } from "./references";
 
 /** A step of a `Graph`. */
 export class Step {
+  readonly #conditions: Condition[];
+
   /** @internal */
-  constructor(readonly name: string) {}
+  constructor(
+    readonly name: string,
+    conditions: Condition[],
+  ) {
+    this.#conditions = conditions;
+  }
 
   /** A step that uses this result depends on this step, and is skipped unless it completes. */
   get result(): Reference {
-    return new Reference(`steps.${this.name}.result`);
+    return new Reference(`steps.${this.name}.result`, this.#conditions);
   }
 
   /** "completed", "failed", "cancelled", "skipped" or "removed". */
   get state(): Reference {
-    return new Reference(`steps.${this.name}.state`);
+    return new Reference(`steps.${this.name}.state`, this.#conditions);
   }
 
   /** Why the step did not complete, or null if it did. */
   get error(): Reference {
-    return new Reference(`steps.${this.name}.error`);
+    return new Reference(`steps.${this.name}.error`, this.#conditions);
   }
 
   /** For a loop, an array with an object `{ item, state, result, error }` for each item. */
   get items(): Reference {
-    return new Reference(`steps.${this.name}.items`);
+    return new Reference(`steps.${this.name}.items`, this.#conditions);
   }
 
   /** @internal */
@@ -78,7 +87,7 @@ export interface StepConditions {
   /**
    * Skips the step unless the condition is met, such as `check.result.at("ok").isIn(true)`. The
    * conditions in `all` must all be met, whereas one of those in `any` is enough. Both lists are
-   * checked in order.
+   * checked in order. The operators && and || do not combine conditions.
    */
   when?: Condition | { all: Condition[] } | { any: Condition[] };
   /** Keeps a failure of this step from failing the flow and from skipping its dependents. */
@@ -204,6 +213,8 @@ export class Graph {
     string,
     { message: StepMessage; prefix?: string | undefined; isCleanup: boolean }
   >();
+  /** The conditions that have been built for this graph. */
+  readonly #conditions: Condition[] = [];
   #resultJson: string | undefined;
 
   /** The flow is listed under `name`. */
@@ -214,6 +225,7 @@ export class Graph {
     text(name, "name");
     checkOptions(options, "options");
     this.#options = options;
+    claimConditions(); // Earlier conditions may be constants that only other graphs use.
   }
 
   /** @internal */
@@ -266,6 +278,13 @@ export class Graph {
 
   /** @internal */
   toMessage(defaultPrefix?: string): GraphMessage {
+    // JavaScript evaluates `a && b` to `b`, which leaves no other trace of `a`.
+    const unused = this.#conditions.find((condition) => !condition.isUsed);
+    if (unused)
+      throw new TypeError(
+        `when: no step uses a condition on ${unused.value[PATH]}. The operators && and || do not ` +
+          "combine conditions. Use { all: [a, b] } or { any: [a, b] }, or remove that condition.",
+      );
     const select = (cleanup: boolean) =>
       [...this.#steps.values()]
         .filter(({ isCleanup }) => isCleanup === cleanup)
@@ -319,6 +338,7 @@ export class Graph {
             ("any" in when ? { any: when.any.map(convert) } : { all: when.all.map(convert) }),
     };
     this.#steps.set(name, { message, prefix, isCleanup: conditions.finally ?? false });
-    return new Step(name);
+    this.#conditions.push(...claimConditions());
+    return new Step(name, this.#conditions);
   }
 }

@@ -9,6 +9,9 @@ type Scalar = string | number | boolean | null;
  * `greaterThan`.
  */
 export class Condition {
+  /** @internal Whether a step of any graph has this condition. */
+  isUsed = false;
+
   /** @internal */
   constructor(
     readonly value: Reference,
@@ -19,19 +22,32 @@ export class Condition {
      *   is negated.
      */
     readonly limit?: number | Reference,
-  ) {}
+  ) {
+    (value[CONDITIONS] ?? unclaimedConditions).push(this);
+  }
 
   /** @internal */
   toMessage(path: string): Init<StepCondition> {
+    this.isUsed = true;
     const encode = (value: unknown) => encodeWithReferences(value, path).toString();
     const valueJson = encode(this.value);
     if (this.limit !== undefined)
       return { valueJson, [this.negated ? "lessThanJson" : "greaterThanJson"]: encode(this.limit) };
     return {
       valueJson,
-      [this.negated ? "notInJson" : "inJson"]: this.options.map((option) => toJson(option, path)),
+      [this.negated ? "notInJson" : "inJson"]: this.options.map((option) =>
+        toJson(option, path, rejectLosses),
+      ),
     };
   }
+}
+
+/** The conditions on parameters, items and the like, which belong to no particular graph. */
+const unclaimedConditions: Condition[] = [];
+
+/** @internal Returns those conditions that have been built since the last call. */
+export function claimConditions(): Condition[] {
+  return unclaimedConditions.splice(0);
 }
 
 const checkLimit = check(
@@ -41,6 +57,8 @@ const checkLimit = check(
 let encodingStep = false;
 /** @internal The key of a reference's name, which must not look like a field of its value. */
 export const PATH = Symbol("path");
+/** @internal The key of the list in which a step's graph collects the conditions on its steps. */
+export const CONDITIONS = Symbol("conditions");
 /**
  * The properties that promises, `util.inspect` and test frameworks, including their mocks, look for
  * on any object.
@@ -71,8 +89,12 @@ export class Reference {
   readonly [PATH]: string;
 
   /** @internal */
-  constructor(path: string) {
+  readonly [CONDITIONS]: Condition[] | undefined;
+
+  /** @internal */
+  constructor(path: string, conditions?: Condition[]) {
     this[PATH] = path;
+    this[CONDITIONS] = conditions;
   }
 
   /** @deprecated For a field called "path", use `at("path")`. */
@@ -90,7 +112,8 @@ export class Reference {
       throw new TypeError(
         `${this[PATH]} always has a value. Only a result or the item can be optional.`,
       );
-    return new Reference(`${root}?${this[PATH].slice(root.length).replace(/^\?/, "")}`);
+    const path = `${root}?${this[PATH].slice(root.length).replace(/^\?/, "")}`;
+    return new Reference(path, this[CONDITIONS]);
   }
 
   /** Refers to a field or an array element, as in `listing.result.at("files", 0)`. */
@@ -102,7 +125,7 @@ export class Reference {
           `field: must be an index from 0, or a name without . ( ) " or \\, got ${String(field)}`,
         );
     }
-    return new Reference([this[PATH], ...fields].join("."));
+    return new Reference([this[PATH], ...fields].join("."), this[CONDITIONS]);
   }
 
   /** Returns a condition that runs a step only if the value equals one of the options. */
@@ -187,11 +210,11 @@ export function param(name: string): Reference {
 export function encodeWithReferences(value: unknown, path: string): Buffer {
   encodingStep = true;
   try {
-    return encodePayload(value, path, (key, part) => {
+    return encodePayload(value, path, function (key, part) {
       if (part instanceof Reference) return `$(${part[PATH]})`;
       return typeof part === "string"
         ? part.replaceAll("$(", () => "$$(")
-        : rejectLosses(key, part);
+        : rejectLosses.call(this, key, part);
     });
   } finally {
     encodingStep = false;

@@ -1,6 +1,6 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
-import { type Init, toJson } from "../common/payloads";
+import { type Init, rejectLosses, toJson } from "../common/payloads";
 import { anyObject, anything, boolean, shape, text, texts } from "../common/validation";
 import * as api from "../generated/api";
 import type { Connection } from "../transport/connection";
@@ -37,8 +37,11 @@ export function retryRequest(
   const results = Object.entries(options.results ?? {});
   const steps = [...new Set([...[options.done ?? []].flat(), ...results.map(([path]) => path)])];
   const doneResultJson =
-    options.result === undefined ? "" : toJson(options.result, "options.result");
-  const encoded = results.map(([path, value]) => [path, toJson(value, `options.results.${path}`)]);
+    options.result === undefined ? "" : toJson(options.result, "options.result", rejectLosses);
+  const encoded = results.map(([path, value]) => [
+    path,
+    toJson(value, `options.results.${path}`, rejectLosses),
+  ]);
   return {
     flowId,
     force: options.force,

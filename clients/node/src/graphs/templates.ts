@@ -1,4 +1,4 @@
-import { type Init, toJson } from "../common/payloads";
+import { type Init, rejectLosses, toJson } from "../common/payloads";
 import { anyObject, check, integer, oneOf, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import type { GraphMessage } from "./graph";
@@ -75,7 +75,7 @@ export function toTemplate(
     return {
       name,
       type,
-      defaultJson: isRequired ? undefined : toJson(value, `options.params.${name}`),
+      defaultJson: isRequired ? undefined : toJson(value, `options.params.${name}`, rejectLosses),
     };
   });
   const escaped = {

@@ -16,11 +16,13 @@ import { HandshakeWatch } from "./handshakes";
 import { type Caller, callAs, currentCaller } from "./restarts";
 import {
   certificatesVersion,
+  ipAddress,
   isLocal,
   MAX_TIMEOUT_MS,
   readCredentials,
   readToken,
   type Settings,
+  serverNameOptions,
 } from "./settings";
 import { isCurrent, newFieldsOf, versionError } from "./versions";
 
@@ -432,13 +434,14 @@ export class Connection {
   #createClient({ sharesSocket } = { sharesSocket: true }): Client {
     const options = {
       ...CHANNEL_OPTIONS,
+      ...serverNameOptions(this.settings),
       "grpc.use_local_subchannel_pool": sharesSocket ? 0 : 1,
       "grpc.enable_http_proxy": isLocal(this.settings) ? 0 : 1,
     };
     const { address } = this.settings;
     // For an IP address, the DNS resolver waits for a global timer, which an application's tests
     // may have replaced.
-    const version = isIP(address.replace(/^\[|\]?:\d+$/g, ""));
+    const version = isIP(ipAddress(this.settings) ?? "");
     return new Client(
       `${version ? `ipv${version}` : "dns"}:${address}`,
       readCredentials(this.settings),

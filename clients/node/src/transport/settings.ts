@@ -1,5 +1,7 @@
 import { readFileSync, statSync } from "node:fs";
-import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
+import { isIP } from "node:net";
+import { checkServerIdentity } from "node:tls";
+import { type ChannelCredentials, type ChannelOptions, credentials } from "@grpc/grpc-js";
 import { boolean, integer, shape, text } from "../common/validation";
 
 /**
@@ -162,6 +164,21 @@ export function certificatesVersion({
   return paths.map((path) => path && statSync(path, { throwIfNoEntry: false })?.ctimeMs).join();
 }
 
+/** Returns the broker's IP address, or undefined if it is identified by a host name. */
+export function ipAddress({ address }: Settings): string | undefined {
+  const host = address.replace(/^\[|\]?:\d+$/g, "");
+  return isIP(host) ? host : undefined;
+}
+
+/**
+ * grpc-js always sends the host as the TLS server name, which Node.js refuses for an IP address.
+ * These options send a placeholder instead, and `readCredentials` verifies the real address.
+ */
+export function serverNameOptions(settings: Settings): ChannelOptions {
+  const needsPlaceholder = settings.tls && ipAddress(settings) !== undefined;
+  return needsPlaceholder ? { "grpc.ssl_target_name_override": "anvilmq.invalid" } : {};
+}
+
 export function readCredentials(settings: Settings): ChannelCredentials {
   if (!settings.tls) return credentials.createInsecure();
   const roots = readFile(settings, "caFile");
@@ -171,7 +188,11 @@ export function readCredentials(settings: Settings): ChannelCredentials {
   const certificate = readFile(settings, "clientCertFile");
   const key = readFile(settings, "clientKeyFile") ?? certificate;
   try {
-    return credentials.createSsl(roots, key, certificate);
+    const ip = ipAddress(settings);
+    if (!ip) return credentials.createSsl(roots, key, certificate);
+    return credentials.createSsl(roots, key, certificate, {
+      checkServerIdentity: (_placeholder, peer) => checkServerIdentity(ip, peer),
+    });
   } catch (cause) {
     throw new TypeError(
       "connection.clientCertFile: must be a PEM certificate that matches clientKeyFile",
