@@ -54,7 +54,11 @@ def loaded_after(statement: str) -> set[str]:
 
 def test_importing_the_package_loads_nothing_heavy() -> None:
     loaded = loaded_after("import anvilmq")
-    assert {name for name in loaded if name.startswith("anvilmq")} == {"anvilmq"}
+    assert {name for name in loaded if name.startswith("anvilmq")} == {
+        "anvilmq",
+        "anvilmq_common",
+        "anvilmq_common.lazy_imports",
+    }
     assert not {"asyncio", "google", "grpc", "msgspec", "typer"} & loaded
 
 
