@@ -47,13 +47,9 @@ def hash_of_step(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[
             kind = type(value)
             if kind not in _SCALARS and (kind is not str or len(value) > _MAX_TEXT):
                 values[index] = _describe(value, values)
-        return hash_of_bytes(_encode(values))
+        return int.from_bytes(hashlib.blake2b(_encode(values), digest_size=8).digest())
     except Exception:  # noqa: BLE001 - a step takes any argument, and its class can raise anything
         return 0
-
-
-def hash_of_bytes(data: bytes) -> int:
-    return int.from_bytes(hashlib.blake2b(data, digest_size=8).digest())
 
 
 def _describe(value: Any, values: list[Any]) -> object:

@@ -105,6 +105,6 @@ class History:
             return ""
         return (
             f"this run has not reached {required[-1].name!r}, which an earlier run saved. Either the code has changed, "
-            "or its path depends on data that it reads outside a step. Restore the code, or use job.patched(). "
+            "or its path depends on data that it reads outside a step, or on the order of a set. Restore the code, or use job.patched(). "
             f"If no step was renamed, run `anvilmq job continue {self._job_id}`."
         )

@@ -247,7 +247,11 @@ class Run:
                     with self.replay.paused():
                         yield from self.save(wire.StepResult(kind=kind, name=name, value=b"false"))
             raise
-        return set_order.stable(result) if self.replay.history.has_hashes else result
+        return self.with_stable_sets(result, value_type)
+
+    def with_stable_sets(self, value: Any, value_type: Any) -> Any:
+        """Fix the order of a saved value's sets, unless an earlier release has started the job."""
+        return set_order.stable(value, value_type) if self.replay.history.has_hashes else value
 
     def read_omitted(self, step: str, attribute: str) -> None:
         """React to the handler reading a part of a step's exception that was not saved."""

@@ -8,45 +8,129 @@ saved one, and its job would be held although nothing has changed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from typing import Any
+import dataclasses
+import functools
+import operator
+from collections.abc import Callable, Iterator
+from collections.abc import Set as AbstractSet
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq._codec import declared_types
+
+_MAX_TYPES: Final = 200
+"""A generic type can refer to endlessly many others, so the search for a set has a limit."""
 
 
-class _SortedSet(set[Any]):
+def _keeping_order(name: str) -> Callable[..., Any]:
+    """Return a method of sets whose result has a fixed order too."""
+
+    def method(self: Any, *others: Any) -> Any:
+        return _with_order(getattr(super(_Sorted, self), name)(*others))
+
+    return method
+
+
+class _Sorted:
+    """The methods that a sorted set and a sorted frozen set have in common."""
+
     __slots__ = ()
 
-    def __iter__(self) -> Iterator[Any]:
-        return iter(sorted(super().__iter__(), key=repr))
+    def __iter__(self: Any) -> Iterator[Any]:
+        return iter(sorted(super().__iter__(), key=repr))  # type: ignore[misc]
 
-    def __repr__(self) -> str:
-        return repr(set(self))
+    def __repr__(self: Any) -> str:
+        return repr(set(self) if isinstance(self, set) else frozenset(self))
+
+    copy = _keeping_order("copy")
+    union = _keeping_order("union")
+    intersection = _keeping_order("intersection")
+    difference = _keeping_order("difference")
+    symmetric_difference = _keeping_order("symmetric_difference")
+    __or__ = _keeping_order("__or__")
+    __ror__ = _keeping_order("__ror__")
+    __and__ = _keeping_order("__and__")
+    __rand__ = _keeping_order("__rand__")
+    __sub__ = _keeping_order("__sub__")
+    __rsub__ = _keeping_order("__rsub__")
+    __xor__ = _keeping_order("__xor__")
+    __rxor__ = _keeping_order("__rxor__")
+
+
+class _SortedSet(_Sorted, set[Any]):
+    __slots__ = ()
 
     def pop(self) -> Any:
         if not self:
             return super().pop()
-        member = min(super().__iter__(), key=repr)
+        member = min(set.__iter__(self), key=repr)
         self.remove(member)
         return member
 
 
-class _SortedFrozenSet(frozenset[Any]):
+class _SortedFrozenSet(_Sorted, frozenset[Any]):
     __slots__ = ()
 
-    def __iter__(self) -> Iterator[Any]:
-        return iter(sorted(super().__iter__(), key=repr))
 
-    def __repr__(self) -> str:
-        return repr(frozenset(self))
+def stable(value: Any, declared_type: Any) -> Any:
+    """Replace each set in a newly decoded value by an equal one with a fixed order."""
+    try:
+        has_sets = _has_sets(declared_type)
+    except TypeError:  # The metadata of an annotation need not be hashable.
+        has_sets = True
+    return _replace_sets(value, {}) if has_sets else value
 
 
-def stable(result: Any) -> Any:
-    """Return a step's or call's result, as an equal set with a fixed order if it is a set."""
-    kind = type(result)
+@functools.lru_cache(maxsize=1_024)
+def _has_sets(declared_type: Any) -> bool:
+    reached = [declared_type]
+    for annotation in reached:  # The list grows during the loop.
+        kind = declared_types.class_of(annotation)
+        if len(reached) > _MAX_TYPES or (isinstance(kind, type) and issubclass(kind, AbstractSet)):
+            return True
+        parts = declared_types.parts(annotation)
+        if hasattr(annotation, "model_fields"):
+            parts += declared_types.field_types(annotation).values()
+        reached += [part for part in parts if part not in reached]
+    return False
+
+
+def _replace_sets(value: Any, visited: dict[int, Any]) -> Any:
+    if isinstance(value, set | frozenset):
+        return _with_order(value)
+    if isinstance(value, tuple):
+        items = [_replace_sets(item, visited) for item in value]
+        if all(map(operator.is_, items, value)):
+            return value
+        return tuple.__new__(type(value), items)
+    if id(value) in visited:  # A class's own initialization can create a cycle.
+        return value
+    visited[id(value)] = value
+    if isinstance(value, list):
+        value[:] = [_replace_sets(item, visited) for item in value]
+    elif isinstance(value, dict):
+        value.update({key: _replace_sets(item, visited) for key, item in value.items()})
+    elif isinstance(value, msgspec.Struct):
+        for name, item in msgspec.structs.asdict(value).items():
+            msgspec.structs.force_setattr(value, name, _replace_sets(item, visited))
+    elif hasattr(type(value), "__pydantic_fields__") and hasattr(value, "__dict__"):
+        _replace_sets(vars(value), visited)
+    elif dataclasses.is_dataclass(type(value)):
+        for field in dataclasses.fields(value):
+            item = getattr(value, field.name, None)
+            if (replaced := _replace_sets(item, visited)) is not item:
+                object.__setattr__(value, field.name, replaced)
+    return value
+
+
+def _with_order(value: Any) -> Any:
+    kind = type(value)
     if kind is not set and kind is not frozenset:
-        return result
-    if all(type(member) is int for member in result):
-        return result  # The hash of an integer is the same in every process.
-    return _SortedSet(result) if kind is set else _SortedFrozenSet(result)
+        return value
+    if value and all(type(member) is int for member in value):
+        return value  # The hash of an integer is the same in every process.
+    return _SortedSet(value) if kind is set else _SortedFrozenSet(value)
 
 
 class Task(asyncio.Task[Any]):

@@ -103,10 +103,8 @@ def receive(
         if (sent := replay.inbox.get(stored.sequence)) is None:
             return None
         value_type = value_types.get(stored.signal, Any)
-        return Received(
-            stored.signal,
-            run.decode_again(_subject(sent), sent.value, sent.content_type, value_type),
-        )
+        value = run.decode_again(_subject(sent), sent.value, sent.content_type, value_type)
+        return Received(stored.signal, run.with_stable_sets(value, value_type))
     outcome = wire.StepResult(kind=kind, name=name, after_turn=after_turn)
     while (sequence := _first_available(run, kind, value_types, stored)) is not None:
         sent = replay.inbox[sequence]
@@ -139,7 +137,7 @@ def receive(
             sent.name if is_message else "",
         )
         yield from run.record(outcome)
-        return Received(signal, value)
+        return Received(signal, run.with_stable_sets(value, value_types[signal]))
     if stored is None or stored.status != types.CHECKPOINT_STATUS_TIMED_OUT:
         yield from run.park(
             run.checked(_new_wait, run, kind, name, list(value_types), None if stored else timeout)

@@ -10,6 +10,7 @@ import functools
 import hashlib
 import json
 import sys
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from anvilmq import Anvil, Job, JobFailed
@@ -17,6 +18,12 @@ from anvilmq import Anvil, Job, JobFailed
 
 class Declined(Exception):
     pass
+
+
+@dataclass
+class Audience:
+    readers: set[str]
+    blocked: set[str]
 
 
 class Scope(NamedTuple):
@@ -98,9 +105,15 @@ class Interpreter:
         async def as_set() -> set[str]:
             return set(node["keys"])
 
+        async def as_audience() -> Audience:
+            return Audience(readers={*node["keys"], "eve"}, blocked={"eve"})
+
         async def look_up(key):
             return key
 
+        if node["source"] == "nested sets":
+            audience = await self.step(scope.name, as_audience)
+            return audience.readers - audience.blocked
         if node["source"] != "finished tasks":
             return await self.step(scope.name, as_set if node["source"] == "set" else as_list)
         lookups = [self.step(f"{scope.name}/find-{key}", look_up, key) for key in node["keys"]]

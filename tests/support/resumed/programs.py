@@ -44,7 +44,7 @@ class Generator:
                 node["parts"] = [self._child(depth - 1) for _ in range(2)]
             case "loop":
                 node["keys"] = _KEYS[: rng.randint(2, 3)]
-                node["source"] = rng.choice(["list", "set", "set", "finished tasks"])
+                node["source"] = rng.choice(["list", "set", "nested sets", "finished tasks"])
                 node["naming"] = rng.choice(["key", "key", "index"])
                 node["is_concurrent"] = rng.random() < 0.3
                 node["body"] = self._child(depth - 1)

@@ -5,8 +5,10 @@ import dataclasses
 import functools
 import itertools
 import pathlib
+import pickle
 import uuid
 
+import msgspec
 import pydantic
 import pytest
 
@@ -201,6 +203,46 @@ async def test_set_from_a_step_is_sorted_and_otherwise_an_ordinary_set(shop, kin
         assert list(result) == list("abcdefgh")
         assert isinstance(result, kind)
         assert result == kind("abcdefgh")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Audience:
+    readers: set[str]
+
+
+class Campaign(pydantic.BaseModel):
+    audiences: dict[str, list[Audience]]
+    note: str = ""
+
+
+class Mailing(msgspec.Struct, frozen=True):
+    readers: tuple[int, frozenset[str]]
+
+
+async def test_nested_and_derived_sets_are_sorted(shop):
+    letters = set("hgfedcba")
+
+    def campaign() -> Campaign:
+        return Campaign(audiences={"all": [Audience(letters)]})
+
+    async def announce(job: Job) -> None:
+        shop.effects.append(await job.step("campaign", campaign))
+        shop.effects.append(await job.wait_for_signal("mailing", Mailing))
+
+    async with shop.started(announce) as handle:
+        await handle.signal("mailing", Mailing((1, frozenset(letters))))
+        await shop.env.run_until_idle()
+        *_, result, mailing = shop.effects
+    readers = result.audiences["all"][0].readers
+    assert list(readers) == list("abcdefgh")
+    assert list(mailing.readers[1]) == list("abcdefgh")
+    assert list(readers - {"a"}) == list("bcdefgh")
+    assert list({"z"} | readers) == list("abcdefghz")
+    assert result == campaign()
+    assert result.model_fields_set == {"audiences"}
+    assert Campaign.model_validate_json(result.model_dump_json()) == result
+    assert pickle.loads(pickle.dumps(readers)) == letters
+    assert [readers.pop() for _ in range(3)] == list("abc")
 
 
 async def test_loop_over_the_result_of_asyncio_wait_is_not_held(shop):
