@@ -14,7 +14,6 @@ import itertools
 import sys
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent import futures
 from typing import Any, Final, NamedTuple, NoReturn, Protocol
@@ -144,7 +143,7 @@ class Replay:
         self._uncancelled: set[Task] = set()
         self._finishing: asyncio.Future[bool] | None = None
         self._waits_for_background = True
-        self._inside = Counter[Task]()
+        self._inside: dict[Task, int] = {}
         self._durable_tasks: set[Task] = set()
         self._busy_since: dict[Task, float] = {}
         self._quiet = 0
@@ -218,7 +217,7 @@ class Replay:
             if turn and not self.suspended and self._enter() and self._branches.tasks:
                 yield from self._block(self._by_turn, turn)
         finally:
-            self._end_turn(turn)
+            self.end_turn(turn)
 
     def start(self, order: int = 0, *, exclusive: bool = False) -> Routine[None]:
         """Wait until the calling branch may start new work or see a new outcome.
@@ -265,12 +264,18 @@ class Replay:
         """Reserve the next turn. Later ones wait until the block has passed it to `receive_turn`,
         or has ended.
         """
-        with self._lock:
-            self._new_turns[turn := next(self._turn_numbers)] = None
+        turn = self.reserve_turn()
         try:
             yield turn
         finally:
-            self._end_turn(turn)
+            self.end_turn(turn)
+
+    def reserve_turn(self) -> int:
+        """Return the next turn, which the caller must pass to `receive_turn` or `end_turn`."""
+        with self._lock:
+            turn = next(self._turn_numbers)
+            self._new_turns[turn] = None
+        return turn
 
     @contextlib.contextmanager
     def running(self, *, is_work: bool = True) -> Iterator[None]:
@@ -282,10 +287,11 @@ class Replay:
                 raise Suspended
             self._running += 1
         task = self._current_task() if is_work else None
+        self._mark(task)
         try:
-            with self._marked(task):
-                yield
+            yield
         finally:
+            self._unmark(task)
             with self._lock:
                 self._running -= 1
                 idle, self._idle = ([], self._idle) if self._running else (self._idle, [])
@@ -387,16 +393,24 @@ class Replay:
 
     @contextlib.contextmanager
     def _marked(self, task: Task | None) -> Iterator[None]:
-        if task is not None:
-            self._inside[task] += 1
+        self._mark(task)
         try:
             yield
         finally:
-            if task is not None:
-                self._inside[task] -= 1
-                if not self._inside[task]:
-                    del self._inside[task]
-                self._poke()
+            self._unmark(task)
+
+    def _mark(self, task: Task | None) -> None:
+        """Note that a task has entered a step or wait."""
+        if task is not None:
+            self._inside[task] = self._inside.get(task, 0) + 1
+
+    def _unmark(self, task: Task | None) -> None:
+        if task is None:
+            return
+        self._inside[task] -= 1
+        if not self._inside[task]:
+            del self._inside[task]
+        self._poke()
 
     def _block(self, blocked: dict[Any, Any], entry: Any) -> Routine[None]:
         future = asyncio.get_running_loop().create_future()
@@ -428,7 +442,8 @@ class Replay:
                     return
                 time.sleep(_POLL_S)
 
-    def _end_turn(self, turn: int) -> None:
+    def end_turn(self, turn: int) -> None:
+        """Let the outcomes after this turn reach their branches."""
         with self._lock:
             self._saved_turns.pop(turn, None)
             self._new_turns.pop(turn, None)
@@ -618,7 +633,7 @@ class Replay:
         if not self.cancel_turn:
             self.cancel_turn = next(self._turn_numbers)
         self.cancelling = False
-        self._end_turn(self.cancel_turn)
+        self.end_turn(self.cancel_turn)
 
 
 def _wake(blocked: Iterable[asyncio.Future[bool]], *, proceed: bool = True) -> bool:

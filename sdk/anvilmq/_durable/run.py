@@ -78,6 +78,11 @@ class Run:
         self._warnings: set[str] = set()
 
     @functools.cached_property
+    def default_policy(self) -> types.JobPolicy:
+        """The policy of the steps that have no options."""
+        return types.JobPolicy(max_attempts=self.attempt.delivery.max_attempts)
+
+    @functools.cached_property
     def retried(self) -> types.Checkpoint | None:
         """The failed tries of the step that this run is due to try again, if any."""
         failures = (

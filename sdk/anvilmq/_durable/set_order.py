@@ -101,7 +101,7 @@ def _replace_sets(value: Any, visited: dict[int, Any]) -> Any:
         return _with_order(value)
     if isinstance(value, tuple):
         items = [_replace_sets(item, visited) for item in value]
-        if all(map(operator.is_, items, value)):
+        if all(map(operator.is_, items, value, strict=True)):
             return value
         return tuple.__new__(type(value), items)
     if id(value) in visited:  # A class's own initialization can create a cycle.

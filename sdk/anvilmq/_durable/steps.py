@@ -53,8 +53,8 @@ class Step:
         self, run: Run, step: str | StepOptions, fn: Callable[..., Any], args: Any, kwargs: Any
     ) -> None:
         self._run, self._replay = run, run.replay
-        self._options = step if isinstance(step, StepOptions) else StepOptions(step)
-        self._name = name = self._options.name
+        self._options = step if isinstance(step, StepOptions) else None
+        self._name = name = step.name if isinstance(step, StepOptions) else step
         self._result_type = run.checked(step_types.return_type, fn, args, kwargs, name)
         self._call = functools.partial(fn, *args, **kwargs)
         self._after_turn = run.reserve("step", name)
@@ -99,7 +99,9 @@ class Step:
 
     def _try_until_done(self, tries: int) -> Routine[wire.StepResult]:
         run, replay = self._run, self._replay
-        policy = run.checked(self._policy)
+        policy = run.default_policy
+        if self._options is not None:
+            policy = run.checked(self._own_policy, self._options)
         if self._is_nested:
             run.check()
         else:
@@ -110,7 +112,7 @@ class Step:
                 wire.StepResult(name=self._name, abandoned=self._is_nested),
                 time.monotonic(),
             )
-            with contextlib.ExitStack() as turn:
+            try:
                 with replay.running():
                     try:
                         self._encode(record, (yield from self._try(tries, policy)))
@@ -126,21 +128,24 @@ class Step:
                             round((time.monotonic() - started) * 1e3),
                         )
                         if record.status != types.CHECKPOINT_STATUS_PENDING:
-                            record.turn = turn.enter_context(replay.new_turn())
+                            record.turn = replay.reserve_turn()
                     final = self._final_error(record, error)
                     backoff_ms = yield from run.save(record)
                 if isinstance(final, asyncio.CancelledError):
                     raise final
                 yield from replay.receive_turn(record.turn)
+            except BaseException:
+                replay.end_turn(record.turn)
+                raise
             if error is None:
                 return record
             if final is not None:
                 raise self._failed(record.turn, final)
             yield from self._back_off(backoff_ms, error)
 
-    def _policy(self) -> types.JobPolicy:
+    def _own_policy(self, step: StepOptions) -> types.JobPolicy:
         """Validate the step's options, and fill in its number of tries."""
-        step, spec = self._options, types.JobSpec()
+        spec = types.JobSpec()
         if step != StepOptions(step.name):
             options.apply(spec, {"max_attempts": step.max_attempts, "backoff": step.backoff})
             if step.max_attempts is not None and step.max_attempts < 1:

@@ -38,6 +38,8 @@ def describe(value):
     text = parts if isinstance(parts, str) else ", ".join(map(str, parts))
     # The arguments of a generic model show only in its fields, and pydantic does not compare them.
     class_name = type(value).__name__.partition("[")[0]
+    # A durable handler gets subclasses of sets, which have the same order in every run.
+    class_name = {"_SortedSet": "set", "_SortedFrozenSet": "frozenset"}.get(class_name, class_name)
     return f"{class_name}({text})"
 
 
