@@ -15,7 +15,7 @@ from anvilmq._codec import option_values
 from anvilmq._durable.api import DurableCalls
 from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.waits import Received as Received  # noqa: PLC0414
-from anvilmq._jobs import flow_calls
+from anvilmq._jobs import flow_calls, step_timeouts
 from anvilmq._jobs.attempts import Attempt, Cause
 from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._jobs.stubs import stub_attempt
@@ -37,7 +37,7 @@ MAX_MESSAGE_BYTES: Final = 1 << 10
 
 
 class Interrupted(asyncio.CancelledError):
-    """Raised by `Job.check` when the handler should stop, and in a sync handler that times out.
+    """Raised by `Job.check` when the handler should stop.
 
     An async handler receives the base class, `asyncio.CancelledError`, at its current `await`.
 
@@ -319,27 +319,30 @@ class Job(DurableCalls):
     @property
     def cancelled(self) -> bool:
         """Whether the handler should stop. `cause` gives the reason."""
-        return self._attempt.cause is not None
+        return self.cause is not None
 
     @property
     def cause(self) -> Cause | None:
         """The reason why the handler should stop, or None.
 
         The value is "cancel_requested", "shutdown", "lease_lost", "attempt_timeout", "child_failed"
-        or "removed".
+        or "removed". In a sync step, "attempt_timeout" also stands for the step's own timeout.
+        Once the handler has seen a timeout here, its result no longer counts.
         """
-        return self._attempt.cause
+        if (cause := self._attempt.cause) is not None:
+            self._attempt.has_seen_interrupt = True
+            return cause
+        return Cause.ATTEMPT_TIMEOUT if step_timeouts.notice_timeout() else None
 
     def check(self) -> None:
         """Stop the handler if the attempt has been interrupted.
 
-        A sync handler that calls this regularly can be cancelled, and stops at a shutdown.
+        A sync handler that calls this regularly stops at a cancellation, a timeout or a shutdown.
 
         Raises:
             Interrupted: The handler should stop.
         """
-        if (cause := self._attempt.cause) is not None:
-            self._attempt.has_raised_interrupt = True
+        if (cause := self.cause) is not None:
             raise Interrupted(cause, self._attempt.cause_text)
 
     def kill_after(self, timeout: Duration) -> None:

@@ -146,6 +146,60 @@ test("a timed-out processor blocks its group until it stops", async (t) => {
   assert.equal(await trial.getState(), "failed");
 });
 
+for (const inStep of [false, true]) {
+  test(`a success after the timeout completes the job, in a step: ${inStep}`, async (t) => {
+    const { queue, work } = setup(t);
+    const job = await queue.add("charge", null, { timeout: 1000, attempts: 3 });
+    let charges = 0;
+    async function charge() {
+      charges++;
+      await once(worker, "interrupted");
+      return "paid";
+    }
+    const worker: Worker = work((job) => (inStep ? job.step("charge", charge) : charge()));
+    const completed = once(worker, "completed");
+    assert.equal(await job.waitUntilFinished(), "paid");
+    await completed;
+    assert.equal(charges, 1);
+  });
+}
+
+test("a step that outlasts the timeout is saved, and the next one waits for the retry", async (t) => {
+  const { queue, work } = setup(t);
+  const job = await queue.add("order", null, { timeout: 1000, attempts: 2, backoff: 1 });
+  const effects: string[] = [];
+  const worker: Worker = work(async (job) => {
+    await job.step("charge", async () => {
+      effects.push("charge");
+      await once(worker, "interrupted");
+    });
+    await job.step("ship", () => effects.push(`ship in attempt ${job.attemptsStarted}`));
+  });
+  await job.waitUntilFinished();
+  assert.deepEqual(effects, ["charge", "ship in attempt 2"]);
+});
+
+test("a processor that has seen the timeout may have returned early, so it fails", async (t) => {
+  const { queue, work } = setup(t);
+  const job = await queue.add("export", null, { timeout: 1000, attempts: 1 });
+  const worker: Worker = work(async (job) => {
+    await once(worker, "interrupted");
+    return job.signal.aborted ? "half of the rows" : "all rows";
+  });
+  await assert.rejects(job.waitUntilFinished(), { reason: "JOB_FAILED" });
+});
+
+test("a cancellation overrides a success after the timeout", async (t) => {
+  const { queue, work } = setup(t);
+  const job = await queue.add("charge", null, { timeout: 1000 });
+  const worker: Worker = work(async () => {
+    await once(worker, "interrupted");
+    await job.cancel();
+    return "paid";
+  });
+  await assert.rejects(job.waitUntilFinished(), { reason: "JOB_CANCELLED" });
+});
+
 for (const [description, wait] of [
   ["awaits", sleep],
   ["blocks the event loop", blockEventLoop],

@@ -55,6 +55,9 @@ class Host(Protocol):
     cause: Any
     thread_id: int
 
+    @property
+    def may_succeed_late(self) -> bool: ...
+
 
 class _Start(NamedTuple):
     """A branch that wants to start new work, or to see a wait that ended at `order`."""
@@ -338,7 +341,7 @@ class Replay:
         """
         self._waits_for_background = failed
         try:
-            if self._host.cause is not None:
+            if self._host.cause is not None and (failed or not self._host.may_succeed_late):
                 return
             if (
                 self._host.branches

@@ -18,9 +18,8 @@ from anvilmq import durations, options
 from anvilmq._durable import arguments, saved_failures, step_types, step_values
 from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.run import LAST_TRY_NEXT, Run
-from anvilmq._jobs import error_reports, retry_rules
+from anvilmq._jobs import error_reports, retry_rules, step_timeouts
 from anvilmq._jobs.attempts import Attempt
-from anvilmq._jobs.thread_interrupts import InterruptibleCall, call_interruptibly
 from anvilmq._transport import threads
 from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.iothread import Reply
@@ -31,6 +30,8 @@ from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 MAX_HELD_BACKOFF_MS: Final = 2_000
 """A longer backoff suspends the job instead of holding its worker slot."""
+GROUP_STOP_S: Final = 30.0
+"""How long the job of a group waits for a sync step's function after the step's timeout."""
 _MIN_EXTENSION_S: Final = 0.1
 
 _log: Final = logging.getLogger("anvilmq.worker")
@@ -311,10 +312,12 @@ class _Try(NamedTuple):
 
     def _call_sync(self) -> Any:
         if self.timeout_s is None:
-            return call_interruptibly(self.call)
+            return self.call()
         extensions = _Extensions(self.run.attempt)
-        call = InterruptibleCall(self.call)
-        future = threads.call_in_thread(functools.partial(contextvars.copy_context().run, call.run))
+        timed_try = step_timeouts.TimedTry()
+        with step_timeouts.CURRENT.set((*step_timeouts.CURRENT.get(), timed_try)):
+            context = contextvars.copy_context()
+        future = threads.call_in_thread(functools.partial(context.run, self.call))
         wait_s = self.timeout_s
         while wait_s and not future.done():
             with contextlib.suppress(futures.TimeoutError):
@@ -322,7 +325,13 @@ class _Try(NamedTuple):
             wait_s = extensions.take_s()
         if future.done():
             return future.result()
-        call.interrupt(asyncio.CancelledError)
+        timed_try.has_timed_out = True
+        if self.run.attempt.delivery.group_id:
+            # The function must not still be running when the group's next job starts.
+            with contextlib.suppress(Exception, asyncio.CancelledError):
+                value = future.result(GROUP_STOP_S)
+                if not timed_try.has_seen_timeout:
+                    return value
         raise self._timed_out()
 
     async def _call_async(self) -> Any:

@@ -35,7 +35,7 @@ class Cause(enum.StrEnum):
 
     @property
     def lease_is_dead(self) -> bool:
-        """Whether the lease is gone, in which case the worker must not report an outcome."""
+        """Whether the lease is gone, in which case the worker reports at most a late success."""
         return self not in (Cause.CANCEL_REQUESTED, Cause.SHUTDOWN)
 
 
@@ -77,8 +77,9 @@ class Attempt(msgspec.Struct, eq=False):
         payload_error: Why the payload could not be decoded. The job is retried even if
             `retry_on` omits the error, because a worker with newer code may accept the payload.
         thread_id: The thread that runs a sync handler.
-        has_raised_interrupt: Whether a sync handler has been given `Interrupted`. Raising it again
-            would break the handler's clean-up.
+        has_seen_interrupt: Whether the handler knows the cause, and so may have returned early.
+        is_timeout_final: Whether the broker has stopped waiting for a timed-out handler.
+        has_logged_interrupt: Whether the log already says that the interrupt has failed the job.
         coroutine: The coroutine of a suspended async handler.
         replay: Together with `run`, the state of the handler's steps and waits, once it has used
             one.
@@ -120,7 +121,20 @@ class Attempt(msgspec.Struct, eq=False):
     pending_calls: set[object] = msgspec.field(default_factory=set)
     on_calls_changed: Callable[[Attempt], None] | None = None
     waiting_time: WaitingTime | None = None
-    has_raised_interrupt: bool = False
+    has_seen_interrupt: bool = False
+    is_timeout_final: bool = False
+    has_logged_interrupt: bool = False
+
+    @property
+    def may_succeed_late(self) -> bool:
+        """Whether the attempt has timed out, but its success would still count (rule 1.4)."""
+        is_decided = self.has_seen_interrupt or self.is_timeout_final
+        return self.cause is Cause.ATTEMPT_TIMEOUT and not is_decided
+
+    @property
+    def can_succeed(self) -> bool:
+        """Whether the worker would report the handler's success."""
+        return self.cause is None or not self.cause.lease_is_dead or self.may_succeed_late
 
     @property
     def failed_by_interrupt(self) -> bool:
@@ -190,6 +204,7 @@ class Attempt(msgspec.Struct, eq=False):
         when it does.
         """
         if self.task is not None and not self.task.done():
+            self.has_seen_interrupt = True
             self.task.cancel(self.cause_text or self.cause)
 
     def interrupt(self, cause: Cause, text: str) -> bool:
@@ -216,6 +231,11 @@ class AttemptResult(msgspec.Struct, frozen=True, eq=False):
     size: int = 0
     error: BaseException | None = None
     is_final: bool = False
+
+    @property
+    def is_success(self) -> bool:
+        settlement = self.settlement
+        return settlement is not None and settlement.outcome == wire.SETTLE_OUTCOME_COMPLETE
 
 
 COMPLETED: Final = wire.Settlement(outcome=wire.SETTLE_OUTCOME_COMPLETE)

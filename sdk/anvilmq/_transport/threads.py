@@ -32,11 +32,6 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def native_id() -> int:
-    """Return the identifier of the operating system thread, even in a greenlet."""
-    return cast("int", _unpatched("get_ident")())
-
-
 def native_lock() -> threading.Lock:
     """Create a lock that blocks the whole thread. Never switch greenlets while holding it."""
     return cast("threading.Lock", _unpatched("allocate_lock")())

@@ -17,7 +17,7 @@ from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
-from anvilmq._worker import logs, settlements
+from anvilmq._worker import failure_callbacks, logs, settlements
 from anvilmq._worker.execution import AttemptExecutor
 from anvilmq._worker.frames import PendingSettlement
 from anvilmq._worker.handler_options import OptionCheck
@@ -140,7 +140,8 @@ class Dispatcher:
         """Interrupt the handler, or finish the attempt directly if it has not started."""
         if not attempt.interrupt(cause, text):
             return
-        if attempt.failed_by_interrupt:
+        # The handler may never return, so log now, unless it can still succeed.
+        if not attempt.may_succeed_late:
             # A broken logging handler must not end the session.
             with contextlib.suppress(Exception):
                 logs.log_final_interrupt(attempt)
@@ -150,6 +151,16 @@ class Dispatcher:
             self._handlers.interrupt(attempt)
             if cause.lease_is_dead and not isinstance(attempt.definition, IsolatedJob):
                 self.hung.watch(attempt, self._clock.monotonic())
+
+    def on_timeout_final(self, attempt: Attempt, *, has_succeeded: bool) -> None:
+        """Report the failure that the handler's own thread does not report."""
+        attempt.is_timeout_final = True
+        with contextlib.suppress(Exception):  # A broken logging handler must not end the session.
+            logs.log_final_interrupt(attempt, has_succeeded=has_succeeded)
+        if has_succeeded and attempt.definition.on_final_failure is not None:
+            error = failure_callbacks.final_error(attempt, AttemptResult(None))
+            if error is not None:
+                self._handlers.announce_failure(attempt, error)
 
     def on_settlement_rejected(
         self, pending: PendingSettlement, error: types.ItemError

@@ -17,7 +17,6 @@ from typing import Any, Final, NoReturn, Protocol
 
 from anvilmq import _codec, context, errors
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
-from anvilmq._jobs.thread_interrupts import call_interruptibly
 from anvilmq._transport.restarts import CALLER
 from anvilmq._transport.routines import drive, drive_sync
 from anvilmq._worker import failure_callbacks
@@ -156,7 +155,7 @@ class AttemptExecutor:
         return failure_callbacks.final_error(attempt, ending)
 
     async def _call_with_middleware(self, attempt: Attempt, job: Job) -> AttemptResult:
-        ending = DONE  # The outcome if a middleware suppresses the handler's exception.
+        ending = None
         async with contextlib.AsyncExitStack() as stack:
             for middleware in self._middleware:
                 await stack.enter_async_context(middleware.attempt_async(job))
@@ -164,22 +163,22 @@ class AttemptExecutor:
             ending = self._returned(
                 attempt, await attempt.definition.fn(job, self._decode(attempt, job))
             )
-        return ending  # noqa: RET504
+        return ending or _suppressed(attempt)
 
     def _call_with_middleware_sync(self, attempt: Attempt, job: Job) -> AttemptResult:
-        ending = DONE
+        ending = None
         with contextlib.ExitStack() as stack:
             for middleware in self._middleware:
                 stack.enter_context(middleware.attempt(job))
             stack.callback(_raise_failed_try, attempt)
             ending = self._returned(attempt, self._awaited(attempt, self.call_sync(attempt, job)))
-        return ending  # noqa: RET504
+        return ending or _suppressed(attempt)
 
     def call_sync(self, attempt: Attempt, job: Job) -> object:
         """Call a sync handler. A child process interrupts a handler only while this method is on
         the stack.
         """
-        return call_interruptibly(attempt.definition.fn, job, self._decode(attempt, job))
+        return attempt.definition.fn(job, self._decode(attempt, job))
 
     def _awaited(self, attempt: Attempt, value: object) -> object:
         """Return a sync handler's value. If it is awaitable, as from a decorated async function,
@@ -224,7 +223,7 @@ class AttemptExecutor:
         return value
 
     def _returned(self, attempt: Attempt, value: object) -> AttemptResult:
-        if (cause := attempt.cause) is not None and cause.lease_is_dead:
+        if attempt.cause is not None and not attempt.can_succeed:
             return AttemptResult(None)
         if attempt.replay is not None and attempt.replay.suspended:
             # The handler caught the exception, for example with
@@ -287,6 +286,11 @@ class AttemptExecutor:
             except BaseException:  # noqa: BLE001 - the slot's next attempt must still start
                 with contextlib.suppress(BaseException):  # Logging may be what has failed.
                     _log.exception("observer_failed: %s", type(observer).__name__)
+
+
+def _suppressed(attempt: Attempt) -> AttemptResult:
+    """Return the outcome of a handler whose exception a middleware has suppressed."""
+    return DONE if attempt.can_succeed else AttemptResult(None)
 
 
 def _raise_failed_try(attempt: Attempt) -> None:

@@ -23,6 +23,8 @@ _log = logging.getLogger("anvilmq.worker")
 def final_error(attempt: Attempt, ending: AttemptResult) -> BaseException | None:
     """Return the error with which the job has failed permanently, or None if it has not."""
     if attempt.failed_by_interrupt:
+        if ending.is_success and attempt.cause is Cause.ATTEMPT_TIMEOUT:
+            return None  # The broker may still accept it.
         is_timeout = attempt.cause is Cause.ATTEMPT_TIMEOUT
         return (TimeoutError if is_timeout else errors.Aborted)(
             attempt.cause_text or str(attempt.cause)

@@ -20,20 +20,12 @@ from queue import SimpleQueue
 from typing import Any, cast
 
 from anvilmq._durable import branches
-from anvilmq._jobs import thread_interrupts
-from anvilmq._jobs.attempts import Attempt, Cause
+from anvilmq._jobs.attempts import Attempt
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Mailbox
+from anvilmq._worker import failure_callbacks
 from anvilmq._worker.execution import AttemptExecutor, RunElsewhere
 from anvilmq._worker.isolation.routing import IsolatedJob
-from anvilmq.context import Interrupted
-
-
-class _TimedOut(Interrupted):
-    """An exception that is raised in another thread cannot be given arguments."""
-
-    def __init__(self) -> None:
-        super().__init__(Cause.ATTEMPT_TIMEOUT, "the attempt took longer than its attempt_timeout")
 
 
 class Handlers:
@@ -61,6 +53,7 @@ class Handlers:
         self._thread_id = threading.get_ident()
         self._suspending: set[RunnableJob] = set()
         self._next_attempts: list[Attempt] = []
+        self._announcements: set[asyncio.Task[None]] = set()
         self._flush_scheduled = False
         # Each attempt runs in a copy of the context in which the worker was started.
         self._context = contextvars.copy_context()
@@ -74,24 +67,25 @@ class Handlers:
             self._start_in_threads(attempts)
 
     def interrupt(self, attempt: Attempt) -> None:
-        """Cancel an async handler, or try to stop a sync handler that has timed out."""
+        """Cancel an async handler. A sync handler stops only if it asks its job.
+
+        An exception from another thread would arrive when a blocking call returns, which is just
+        after its side effect and before the handler has recorded that effect.
+        """
         if attempt.definition.is_async or attempt.task is not None:
             self._mailbox.post(attempt.cancel_task)
-        else:
-            self.stop_if_timed_out(attempt)
 
-    def stop_if_timed_out(self, attempt: Attempt) -> None:
-        """Raise `Interrupted` in a sync handler, at most once.
+    def announce_failure(self, attempt: Attempt, error: BaseException) -> None:
+        """Call `on_final_failure` for an attempt whose handler has already returned."""
 
-        This does nothing while the thread is inside the SDK, so call it until the handler ends.
-        """
+        def start() -> None:
+            task = self.loop.create_task(
+                failure_callbacks.call(attempt, error), context=self._context.copy()
+            )
+            self._announcements.add(task)
+            task.add_done_callback(self._announcements.discard)
 
-        def is_wanted() -> bool:
-            return not attempt.finished and not attempt.has_raised_interrupt
-
-        is_timed_out = attempt.cause is Cause.ATTEMPT_TIMEOUT
-        if is_timed_out and thread_interrupts.interrupt(attempt.thread_id, _TimedOut, is_wanted):
-            attempt.has_raised_interrupt = True
+        self._mailbox.post(start)
 
     def post(self, call: Callable[[], None]) -> None:
         """Schedule a callback on the handler loop."""

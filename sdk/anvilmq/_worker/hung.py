@@ -52,8 +52,6 @@ class HungHandlers:
         self._hung = [attempt for attempt in self._hung if not attempt.finished]
         self._replaced.intersection_update(self._hung)
         self._find_newly_hung(now)
-        for attempt in (*self._deadlines, *self._hung):
-            self._handlers.stop_if_timed_out(attempt)
         self._free_slots()
 
     def _find_newly_hung(self, now: float) -> None:
@@ -84,7 +82,7 @@ class HungHandlers:
 
     def _report(self, attempt: Attempt) -> None:
         _log.error(
-            'handler_hung: %s is still running after %s. Add a timeout to the blocking call, or use isolation="process"'
+            'handler_hung: %s is still running after %s. Add a timeout to the blocking call, call job.check() in a loop, or use isolation="process"'
             " so that the worker can stop it. Stack:\n%s",
             logs.attempt_name(attempt),
             attempt.cause,

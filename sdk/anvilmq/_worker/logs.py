@@ -59,6 +59,8 @@ class AttemptLog:
     def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
         if ending is DONE:
             return
+        if attempt.cause is Cause.ATTEMPT_TIMEOUT and not ending.is_success:
+            log_final_interrupt(attempt)
         if ending.settlement is None:
             _log.warning(
                 "attempt_interrupted: %s: %s",
@@ -95,16 +97,23 @@ def log_failure(
     )
 
 
-def log_final_interrupt(attempt: Attempt) -> None:
-    """Log a permanent failure when it happens, because the interrupted handler may never return."""
-    is_timeout = attempt.cause is Cause.ATTEMPT_TIMEOUT
+def log_final_interrupt(attempt: Attempt, *, has_succeeded: bool = False) -> None:
+    """Log once that the interrupt has failed the job permanently, if it has.
+
+    Args:
+        has_succeeded: Whether the handler's success came too late, so middleware saw no failure.
+    """
+    if not attempt.failed_by_interrupt or attempt.has_logged_interrupt:
+        return
+    attempt.has_logged_interrupt = True
+    is_seen = attempt.cause is Cause.ATTEMPT_TIMEOUT and not has_succeeded
     _log.error(
         "attempt_failed: %s, will not be retried: %s: %s",
         attempt_name(attempt),
         attempt.cause,
         attempt.cause_text,
         extra=attempt_fields(attempt)
-        | {"err_type": str(attempt.cause), "_seen_by_middleware": is_timeout},
+        | {"err_type": str(attempt.cause), "_seen_by_middleware": is_seen},
     )
 
 

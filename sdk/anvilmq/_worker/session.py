@@ -73,6 +73,9 @@ class Listener(Protocol):
         true.
         """
 
+    def on_timeout_final(self, attempt: Attempt, *, has_succeeded: bool) -> None:
+        """Note that the broker has ended an attempt whose handler is running or succeeded late."""
+
     def on_settlement_rejected(
         self, pending: PendingSettlement, error: types.ItemError
     ) -> tuple[wire.Settlement, int] | None:
@@ -229,8 +232,11 @@ class Session:
     @property
     def ready(self) -> bool:
         """Whether the session is open and accepting jobs."""
-        is_open = self._stream is not None and self._stream.opened
-        return is_open and not self._buffer.draining and not self._buffer.is_jammed
+        return self._is_open and not self._buffer.draining and not self._buffer.is_jammed
+
+    @property
+    def _is_open(self) -> bool:
+        return self._stream is not None and self._stream.opened
 
     @property
     def unsettled(self) -> int:
@@ -510,6 +516,8 @@ class Session:
                 self._on_rejected(pending, rejections[index])
             else:
                 drop(pending.lease.token)
+                if self._timed_out_leases:
+                    self._timed_out_leases.pop(pending.lease.token, None)
         if not self.unsettled:
             self._all_settled.set()
 
@@ -525,6 +533,8 @@ class Session:
             # records that, but also rejects it because the lease is over. Nothing needs resending.
             self._timed_out_leases.pop(pending.lease.token, None)
         elif error.reason == errors.LeaseLost.reason:
+            if self._timed_out_leases.pop(pending.lease.token, None) is not None:
+                self._listener.on_timeout_final(pending.lease.owner, has_succeeded=True)
             self._record_lost(pending.lease)
             _log.warning(
                 "settlement_came_too_late: the lease on job %s was already lost",
@@ -557,17 +567,21 @@ class Session:
             # reconnect. In that case, wait for the response to the resent outcome.
             if lease is not None and not lease.settling:
                 self._interrupt(lease, _cause(interrupt), interrupt.reason)
+            elif _cause(interrupt) is Cause.LEASE_LOST:
+                timed_out = self._timed_out_leases.get(interrupt.lease_token)
+                if timed_out is not None and not timed_out.settling:
+                    self._listener.on_timeout_final(timed_out.owner, has_succeeded=False)
 
     def _interrupt(self, lease: Lease[Attempt], cause: Cause, text: str) -> None:
         """Tell the listener to interrupt a handler.
 
         If the cause has ended the lease, first discard the attempt's unsent reports and durable
-        step results.
+        step results. After a timeout, the broker still stores them while it waits for the handler.
         """
         if cause.lease_is_dead:
             self.leases.drop(lease.token)
-            self._buffer.forget(lease.token)
-            self._buffer.steps.fail(errors.LeaseLost(), lease.token)
+            if cause is not Cause.ATTEMPT_TIMEOUT or not self._is_open:
+                self._discard_reports(lease.token)
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
         if cause is Cause.ATTEMPT_TIMEOUT:
@@ -577,11 +591,15 @@ class Session:
             self._renew_timed_out(lease)
         self._listener.on_interrupt(lease.owner, cause, text)
 
+    def _discard_reports(self, token: str) -> None:
+        self._buffer.forget(token)
+        self._buffer.steps.fail(errors.LeaseLost(), token)
+
     def _renew_timed_out(self, lease: Lease[Attempt]) -> None:
         """Renew until the handler stops, which blocks its group and ends a restart grace period."""
         if lease.owner.finished or self.has_ended:
             return
-        if self._stream is not None and self._stream.opened:
+        if self._is_open:
             self._to_renew.append(lease)
             self.wake()
         self._clock.call_later(RENEW_TIMED_OUT_EVERY_S, lambda: self._renew_timed_out(lease))
@@ -635,12 +653,12 @@ class Session:
                 buffer_settlement(PendingSettlement(lease, settlement, ending.size))
             elif self._timed_out_leases and attempt.finished:
                 # If this attempt timed out, the broker is waiting to hear that its handler ended.
-                self._report_stopped(attempt)
+                self._report_stopped(attempt, ending)
 
-    def _report_stopped(self, attempt: Attempt) -> None:
+    def _report_stopped(self, attempt: Attempt, ending: AttemptResult) -> None:
         """If this attempt had timed out, tell the broker once that its handler has now ended.
 
-        The report is encoded as a release of the lease with `timed_out` set (rule 1.4).
+        The report is its late success, or else a release with `timed_out` set (rule 1.4).
         """
         lease = self._timed_out_leases.get(attempt.token)
         if lease is None:
@@ -648,6 +666,9 @@ class Session:
         if lease.settling:
             return  # The report has already been queued.
         lease.settling = True
+        if ending.settlement is not None and ending.is_success:
+            self._buffer.settle(PendingSettlement(lease, ending.settlement, ending.size))
+            return
         report = wire.Settlement(
             job_id=lease.job_id,
             lease_token=lease.token,
@@ -681,6 +702,8 @@ class Session:
 
     def _is_running(self, attempt: Attempt) -> bool:
         lease = self.leases.find(attempt.token)
+        if lease is None and attempt.may_succeed_late and self._is_open:
+            lease = self._timed_out_leases.get(attempt.token)
         return lease is not None and not lease.settling
 
     def _schedule_timer(self, *, for_reports: bool = True) -> None:
@@ -771,6 +794,9 @@ class Session:
             stream.quiet_watch.stop()
         self._to_renew.clear()
         self._buffer.disconnected()
+        # A timed-out handler must not wait for the broker to return.
+        for token in self._timed_out_leases:
+            self._discard_reports(token)
         self._batching = False
         self._drain_inbox()
         self.leases.disconnected()

@@ -86,8 +86,10 @@ def conclude(attempt: Attempt, replay: Replay, ending: AttemptResult) -> Routine
         yield from patches.abandon_after(attempt.run, ending.error)
     except asyncio.CancelledError as error:
         return from_exception(attempt, error)
+    if not attempt.can_succeed:
+        return AttemptResult(None, error=ending.error)  # The lease has ended.
     if ending.settlement is None:
-        return ending  # The lease has been lost, so there is nothing to report.
+        return ending  # The handler failed after its timeout.
     if attempt.cause is not None and isinstance(ending.error, asyncio.CancelledError):
         return ending  # The worker interrupted the handler.
     if _is_temporary(replay.abort_error):

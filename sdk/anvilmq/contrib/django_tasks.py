@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import builtins
 import copy
-import functools
 import importlib
 import logging
 import re
@@ -24,7 +23,6 @@ from django.utils.module_loading import import_string
 
 from anvilmq import _codec, errors, outcomes
 from anvilmq._jobs import error_reports
-from anvilmq._jobs.thread_interrupts import call_interruptibly
 from anvilmq._worker.dispatcher import UNKNOWN_DELAY_MS
 from anvilmq._worker.settlements import NoHandler
 from anvilmq.app import Anvil
@@ -250,9 +248,8 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         result = self._running(task, job, arguments)
         _signals.task_started.send(type(self), task_result=result)
         context = [_base.TaskContext(task_result=result)] if task.takes_context else []
-        call = functools.partial(task.call, *context, *result.args, **result.kwargs)
-        value = _normalize_json(call_interruptibly(call))
-        if job.cause is None or not job.cause.lease_is_dead:
+        value = _normalize_json(task.call(*context, *result.args, **result.kwargs))
+        if job._attempt.can_succeed:  # noqa: SLF001
             self._finish(result, "SUCCESSFUL", _return_value=value)
         return value
 

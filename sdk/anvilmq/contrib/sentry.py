@@ -87,7 +87,10 @@ class SentryMiddleware(Middleware):
         """Capture the attempt's failure if it should be reported, and return whether there was
         one.
         """
-        if job.cause is Cause.ATTEMPT_TIMEOUT:
+        attempt = job._attempt  # noqa: SLF001
+        if error is None and attempt.may_succeed_late:
+            return False
+        if attempt.cause is Cause.ATTEMPT_TIMEOUT:
             timeout = TimeoutError(f"{job.queue}/{job.name} took longer than its attempt_timeout")
             error, is_final = (
                 timeout.with_traceback(getattr(error, "__traceback__", None)),
@@ -96,7 +99,7 @@ class SentryMiddleware(Middleware):
         elif error is None:
             return False
         else:
-            ending = settlements.from_exception(job._attempt, error)  # noqa: SLF001
+            ending = settlements.from_exception(attempt, error)
             if ending.settlement is None or ending.settlement.outcome != SETTLE_OUTCOME_FAIL:
                 return False
             is_final = ending.is_final

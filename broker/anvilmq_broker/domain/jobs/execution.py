@@ -88,6 +88,16 @@ def must_await(job: Job, item: Settlement) -> bool:
     )
 
 
+def ends_as_timeout(job: Job, item: Settlement) -> bool:
+    """Return whether a settlement only shows that a timed-out handler has stopped (rule 1.4).
+
+    A late success counts instead, because a retry would repeat its work.
+    """
+    if not (job.timed_out or item.timed_out):
+        return False
+    return item.outcome != SettleOutcome.COMPLETE or must_await(job, item)
+
+
 def replayed_state(job: Job, item: Settlement) -> int | None:
     """If a worker repeats its last outcome, return the same job state as before (rule 1.4)."""
     if job.last_token == item.token and job.last_outcome == item.outcome:
@@ -278,7 +288,9 @@ def _settled_as_cancelled(job: Job, item: Settlement, context: Context) -> Chang
 
 
 def _record_settlement(job: Job, item: Settlement) -> Job:
-    return replace(job, last_token=item.token, last_outcome=item.outcome, on_hold=False)
+    return replace(
+        job, last_token=item.token, last_outcome=item.outcome, on_hold=False, timed_out=False
+    )
 
 
 def _backoff_ms(job: Job, context: Context) -> int:

@@ -114,6 +114,8 @@ export class Attempt implements Sized {
   size = OVERHEAD_BYTES;
   error: Error | undefined;
   interruption: AnvilError | undefined;
+  /** Whether a method that needs the lease has told the processor that the lease is gone. */
+  wasRefusedLock = false;
   reporter: { pending: Promise<void> | undefined } | undefined;
   /** Ends the run of a processor. It is set while a worker's processor is running. */
   endRun: ((outcome: Outcome) => void) | undefined;
@@ -142,6 +144,16 @@ export class Attempt implements Sized {
   get isHeld(): boolean {
     return (
       !this.settlement && (!this.interruption || this.interruption.reason === "CANCEL_REQUESTED")
+    );
+  }
+
+  /**
+   * Whether the attempt has timed out, but its success would still count. A processor that may have
+   * seen the timeout may also have returned early.
+   */
+  get maySucceedLate(): boolean {
+    return (
+      this.interruption?.reason === "ATTEMPT_TIMEOUT" && !this.hasSignal && !this.wasRefusedLock
     );
   }
 

@@ -290,7 +290,7 @@ export class Run implements DurableHooks {
     ).includes(this.#cancellation);
     if (!this.#isAborted) this.#outcome = isCancelled ? {} : outcome;
     this.replay.reach(END);
-    this.replay.finish(this.attempt.interruption !== undefined);
+    this.replay.finish(this.#isInterrupted(outcome));
   }
 
   amendFailure(thrown: unknown, nonRetryable: boolean): Init<api.Settlement> {
@@ -379,6 +379,12 @@ export class Run implements DurableHooks {
     );
   }
 
+  /** A late success still waits for its other branches, and must fit the job's history. */
+  #isInterrupted({ failure }: Outcome): boolean {
+    const { interruption, maySucceedLate } = this.attempt;
+    return interruption !== undefined && (failure !== undefined || !maySucceedLate);
+  }
+
   #stop(outcome: Outcome): Promise<never> {
     if (!this.#isAborted) this.#outcome = outcome;
     this.#isAborted = true;
@@ -389,7 +395,7 @@ export class Run implements DurableHooks {
   #end(outcome: Outcome): void {
     const { attempt } = this;
     const misfit =
-      this.#isAborted || attempt.interruption ? undefined : this.#checkHistory(outcome);
+      this.#isAborted || this.#isInterrupted(outcome) ? undefined : this.#checkHistory(outcome);
     attempt.endRun?.(misfit ? held(misfit) : outcome);
     if (!attempt.hasSignal || !(outcome.suspension || this.#isAborted)) return;
     const message = "the run has ended, and the processor will start again from the top";

@@ -550,8 +550,11 @@ export abstract class JobBase<
    * Returns 1 or 0.
    */
   async extendLock(token: string, _duration?: number): Promise<number> {
-    const attempt = this.#heldAttempt();
-    return attempt?.token === token && (await attempt.renewNow()) ? 1 : 0;
+    const attempt = this.#lockedAttempt();
+    if (attempt?.token !== token) return 0;
+    if (await attempt.renewNow()) return 1;
+    attempt.wasRefusedLock = true;
+    return 0;
   }
 
   /** @internal Updates the fields after the broker has stored an attempt's result or error. */
@@ -627,7 +630,7 @@ export abstract class JobBase<
 
   /** Returns the attempt that this process holds. BullMQ accepts the token "0" for any attempt. */
   protected [internal.lock](token: string | undefined): Attempt {
-    const attempt = this.#heldAttempt();
+    const attempt = this.#lockedAttempt();
     if (attempt && (!token || token === "0" || token === attempt.token)) return attempt;
     const message = attempt
       ? `Lock mismatch for job ${this.id}. Pass the token that the job was claimed with.`
@@ -650,6 +653,12 @@ export abstract class JobBase<
       calls: new Calls(run),
     };
     return this.#durableParts;
+  }
+
+  #lockedAttempt(): Attempt | undefined {
+    const attempt = this.#heldAttempt();
+    if (!attempt && this.#attempt) this.#attempt.wasRefusedLock = true;
+    return attempt;
   }
 
   #heldAttempt(): Attempt | undefined {

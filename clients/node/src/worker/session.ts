@@ -188,7 +188,11 @@ export class Session {
    * Sends the attempt's outcome unless its lease was lost, and requests jobs for any free capacity.
    */
   settle(attempt: Attempt): void {
-    if (this.#stopping.delete(attempt)) this.#reportStopped(attempt);
+    if (this.#stopping.delete(attempt)) {
+      const isSuccess = attempt.settlement?.outcome === api.SettleOutcome.COMPLETE;
+      if (isSuccess && attempt.maySucceedLate) this.held.set(attempt.leaseToken, attempt);
+      else this.#reportStopped(attempt);
+    }
     if (this.held.has(attempt.leaseToken)) this.#unsent.push(attempt);
     this.#scheduleFlush();
   }
@@ -456,6 +460,9 @@ export class Session {
         NO_RETRY,
       );
       this.settle(attempt);
+    } else if (attempt.maySucceedLate) {
+      // The listener already knows about the timeout.
+      this.held.delete(attempt.leaseToken);
     } else {
       this.#lose(attempt, error.reason, error.message);
     }

@@ -211,6 +211,8 @@ class _Child:
                         attempt = self._create_attempt(run)
                         self._requests.put((attempt, run.handler_module))
                     case messages.Interrupt(cause, text) if attempt is not None:
+                        # The worker discards this process, so a late success cannot count.
+                        attempt.is_timeout_final = True
                         attempt.interrupt(cause, text)
                         self._loop.call_soon_threadsafe(attempt.cancel_task)
                         if cause is not Cause.SHUTDOWN:

@@ -35,8 +35,10 @@ async def assert_timed_out(api, delivery):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("outcome", ["COMPLETE", "FAIL", "RELEASE"])
-async def test_any_report_ends_the_attempt_as_a_timeout_and_frees_the_slot(api, outcome, restarts):
+@pytest.mark.parametrize("outcome", ["FAIL", "RELEASE"])
+async def test_other_report_ends_the_attempt_as_a_timeout_and_frees_the_slot(
+    api, outcome, restarts
+):
     delivery, waiter = await start(api)
     await api.engine.advance(1_100)
     await api.engine.advance(20_000)
@@ -46,6 +48,25 @@ async def test_any_report_ends_the_attempt_as_a_timeout_and_frees_the_slot(api, 
     assert await report(api, delivery, outcome) == ["LEASE_LOST"]
     await assert_timed_out(api, delivery)
     assert await places(api, waiter) == [0]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_late_success_completes_the_run_and_frees_the_slot(api, restarts):
+    delivery, waiter = await start(api)
+    await api.engine.advance(1_100)
+    if restarts:
+        await api.restart()
+    assert await report(api, delivery, "COMPLETE") == []
+    assert await api.states([delivery.job_id, delivery.flow_id]) == [State.COMPLETED] * 2
+    assert await places(api, waiter) == [0]
+
+
+async def test_cancellation_overrides_a_late_success(api):
+    delivery, _ = await start(api)
+    await api.engine.advance(1_100)
+    await api.call("CancelFlow", flow_id=delivery.flow_id)
+    await report(api, delivery, "COMPLETE")
+    assert await api.states([delivery.job_id]) == [State.CANCELLED]
 
 
 async def test_worker_that_never_reports_is_interrupted_and_costs_30_seconds(api):

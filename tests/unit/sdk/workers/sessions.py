@@ -47,6 +47,9 @@ class Recorder:
     def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
         self.interrupts.append((attempt.delivery.labels["tag"], cause))
 
+    def on_timeout_final(self, attempt: Attempt, *, has_succeeded: bool) -> None:
+        attempt.is_timeout_final = True
+
     def on_settlement_rejected(
         self, pending: PendingSettlement, error: types.ItemError
     ) -> tuple[wire.Settlement, int] | None:

@@ -286,7 +286,7 @@ def test_lost_lease_is_never_settled(harness: ExecutorHarness, cause: Cause, end
         attempt.interrupt(cause, "")
         if end == "raise":
             job.check()
-        return "too late"
+        return "too late" if job.cancelled else "in time"
 
     attempt = harness.attempt(handler)
     assert harness.run_sync(attempt).settlement is None
@@ -404,3 +404,16 @@ async def test_async_handler_returning_a_coroutine_suggests_await(harness: Execu
         message.error.message
         == "f returned a coroutine that was never awaited. Use `return await ...`."
     )
+
+
+@pytest.mark.parametrize("cause", [Cause.LEASE_LOST, Cause.REMOVED, Cause.CHILD_FAILED])
+def test_only_a_timeout_lets_an_unaware_handler_succeed(harness: ExecutorHarness, cause: Cause):
+    def run(cause: Cause) -> bool:
+        def handler(job: Job, args: None) -> None:
+            attempt.interrupt(cause, "")
+
+        attempt = harness.attempt(handler)
+        return harness.run_sync(attempt).is_success
+
+    assert run(Cause.ATTEMPT_TIMEOUT)
+    assert not run(cause)

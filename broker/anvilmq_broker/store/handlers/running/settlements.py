@@ -157,9 +157,7 @@ def _settle_one(
     if job is None:
         return rejections.lease_lost(item, None)
     if job.token == item.token:
-        if job.timed_out or item.timed_out:
-            # The attempt timed out, so its outcome is ignored. The settlement shows that the
-            # handler has stopped, so the attempt can now end (rule 9.14).
+        if execution.ends_as_timeout(job, item):
             timeout = execution.time_out(job, tx.context)
             changes.apply(timeout)
             return rejections.lease_lost(item, timeout.job)
