@@ -58,10 +58,11 @@ class Pool:
 
     Attributes:
         prefetch: How much of the credit is for jobs that would have to wait for a slot.
+        had_handover: Whether its last credit went to a job that another worker had returned.
     """
 
     __slots__ = (
-        "concurrency", "consecutive", "credit", "id", "paused", "peer", "prefetch", "queue_states", "queues", "slot",
+        "concurrency", "consecutive", "credit", "had_handover", "id", "paused", "peer", "prefetch", "queue_states", "queues", "slot",
     )  # fmt: skip
 
     def __init__(self, id: int, peer: Peer, queues: list[str], slot: protocol.Slot) -> None:
@@ -74,6 +75,7 @@ class Pool:
         self.prefetch = 0
         self.consecutive = 0
         self.paused = False
+        self.had_handover = False
         self.queue_states: list[QueueState] = []
 
 
@@ -131,6 +133,14 @@ class Dispatcher:
                     state.ring[pool] = None
                     if state.ready_at is not None:
                         self._watch(state)
+
+    def serve_next(self, pool: Pool, queue: str) -> None:
+        """Let the queue go before all others once, and offer its next job to this pool."""
+        state = self._queues[queue]
+        state.served = -1
+        state.ring = {pool: None} | state.ring
+        # `has_work` adds a queue that becomes ready behind those that already are.
+        self._ready = {state: None} | self._ready
 
     def revoke_credit(self, pool: Pool) -> None:
         """Discard the pool's credit, so that it receives no jobs until it grants more."""

@@ -22,6 +22,7 @@ from anvilmq_broker.domain.jobs.transitions import (
     transition,
 )
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.maintenance import Handover
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 
 
@@ -39,6 +40,17 @@ def unpark(job: Job, context: Context) -> Change | None:
     return (
         None if job.successor else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
     )
+
+
+def hand_over(job: Job, handover: Handover, context: Context) -> Change | None:
+    """End the delay with which a job was returned for lack of a handler (rule 1.7).
+
+    Return None if the job is no longer waiting because of that release.
+    """
+    is_same_delay = job.last_token == handover.token and job.run_at_ms <= handover.due_by_ms
+    if job.state is not State.DELAYED or not is_same_delay or job.successor:
+        return None
+    return Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
 
 
 def wake(job: Job, context: Context, delay_ms: int = 0) -> Change:

@@ -7,6 +7,18 @@ import msgspec
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 
 
+class Handover(JobRef, frozen=True):
+    """A job that a worker has returned for lack of a handler (rule 1.7).
+
+    Attributes:
+        token: The lease that the worker released.
+        due_by_ms: When that release's delay ends at the latest. A later time has another cause.
+    """
+
+    token: str
+    due_by_ms: int
+
+
 class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """Apply expired timers. Each entry is checked against the stored job, so stale ones are
     ignored. Returns Done.
@@ -21,6 +33,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
         stall_limits: By lease token, the stall limits that the workers declared (rule 1.19).
         restored: Leases that were active in a restored backup.
         stoppable: The tokens in `timed_out` whose workers will report that the handler has stopped.
+        handed_over: Returned jobs that stop waiting, because another worker has room for them.
     """
 
     stalled: list[LeaseRef] = []
@@ -32,6 +45,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
     stall_limits: dict[str, int] = {}
     restored: list[LeaseRef] = []
     stoppable: list[str] = []
+    handed_over: list[Handover] = []
 
 
 class Trim(msgspec.Struct, frozen=True, array_like=True, tag=1_101):

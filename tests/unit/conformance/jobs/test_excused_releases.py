@@ -2,9 +2,10 @@
 
 import pytest
 
+from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.engine import missing_handlers
-from tests.support.bundles import policy, release
+from tests.support.bundles import QUEUE, new_job, policy, release
 from tests.support.rules import rule
 
 pytestmark = rule("1.7")
@@ -148,3 +149,47 @@ async def test_job_waits_for_a_worker_that_polls(api):
     for _ in range(3):
         await api.settle(*await api.claim(), "RELEASE", no_handler=True)
     assert (await api.job(job_id)).state == State.WAITING
+
+
+async def start_shared_worker(rig, returned_jobs=1, **options):
+    """Return a worker that is busy in another queue, after an idle one has returned some jobs."""
+    narrow = await rig.working(returned_jobs, "narrow")
+    shared = await rig.working(0, "shared", QUEUE, "bulk")
+    await rig.add(*[new_job(name="resize", queue="bulk")] * 10)
+    await take_next(rig, shared)
+    await rig.add(*[new_job(name="audit", **options)] * returned_jobs)
+    await rig.settle(*[release(one, no_handler=True, delay_ms=5_000) for one in narrow.deliveries])
+    narrow.credit(10)
+    await rig.add_one(name="summary")
+    return shared
+
+
+async def take_next(rig, worker):
+    worker.credit(1)
+    await rig.engine.settle()
+    return worker.deliveries[-1]
+
+
+@pytest.mark.parametrize("group_id", ["", "tenant"])
+async def test_busy_worker_gets_the_job_when_it_frees_a_slot(rig, group_id):
+    shared = await start_shared_worker(rig, group_id=group_id)
+    assert (await take_next(rig, shared)).name == "audit"
+
+
+async def test_returned_jobs_take_turns_with_the_busy_queue(rig):
+    shared = await start_shared_worker(rig, returned_jobs=3)
+    names = [(await take_next(rig, shared)).name for _ in range(7)]
+    assert names == ["audit", "resize"] * 3 + ["resize"]
+
+
+async def test_handover_does_not_end_the_backoff_after_a_later_timeout(rig):
+    narrow = await rig.working(1, "narrow")
+    busy = await rig.working(0, "busy")
+    job = await rig.add_one(policy=policy(attempt_timeout_ms=100, backoff=Backoff(delay_ms=60_000)))
+    await rig.working(1, "idle")
+    await rig.settle(release(narrow.deliveries[0], no_handler=True))
+    await rig.engine.advance(200)
+    assert await rig.state(job) == State.DELAYED
+    busy.credit(1)
+    await rig.engine.settle()
+    assert busy.deliveries == []

@@ -33,6 +33,7 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
         "stalled",
         "expired",
         "parked",
+        "handed_over",
     ):
         for ref in getattr(command, kind):
             yield (
@@ -53,7 +54,7 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
         *command.stalled,
     ]
     numbers = [lease.number for lease in leases]
-    numbers += [ref.number for ref in (*command.expired, *command.parked)]
+    numbers += [ref.number for ref in (*command.expired, *command.parked, *command.handed_over)]
     jobs = {job.number: job for job in tx.load_many(numbers)}
     # These attempts have timed out, but stay active for now so that their handlers can stop.
     stopping = _postpone_timeouts(tx, jobs, command)
@@ -62,6 +63,10 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     _end_attempts(tx, changes, command, skipped_jobs=stopping)
     expired_graphs = _expire_jobs(tx, changes, command.expired)
     _requeue_after_delay(tx, changes, command.parked)
+    for handover in command.handed_over:
+        job = changes.find(handover)
+        if job is not None and (change := lifecycle.hand_over(job, handover, tx.context)):
+            changes.apply(change)
     # Overdue tells the engine how much longer each of those handlers has to stop.
     effects: list[Effect] = [
         Overdue(job.token, execution.HANDLER_STOP_MS, is_grouped=bool(job.group_id))
