@@ -78,7 +78,7 @@ def is_non_retryable(
     if isinstance(error, Retry | Release | AwaitChildren):
         return False
     definition = attempt.definition
-    permanent_types = (Fail, *definition.no_retry_on)
+    permanent_types: tuple[type[BaseException], ...] = (Fail, *definition.no_retry_on)
     if error is attempt.codec_error or any(isinstance(one, permanent_types) for one in nesting):
         return True
     if error is attempt.payload_error:

@@ -34,6 +34,9 @@ MAX_SENDABLE_BYTES: Final = 3 << 20
 the session.
 """
 
+_NO_RETURN: Final = AttemptResult(None)
+"""Stands for the outcome of a handler that has not returned a value."""
+
 RunElsewhere = Callable[[Attempt, Callable[[AttemptResult], None]], None]
 """Runs an attempt outside this process and passes its outcome to the callback."""
 
@@ -155,7 +158,7 @@ class AttemptExecutor:
         return failure_callbacks.final_error(attempt, ending)
 
     async def _call_with_middleware(self, attempt: Attempt, job: Job) -> AttemptResult:
-        ending = None
+        ending = _NO_RETURN
         async with contextlib.AsyncExitStack() as stack:
             for middleware in self._middleware:
                 await stack.enter_async_context(middleware.attempt_async(job))
@@ -163,16 +166,16 @@ class AttemptExecutor:
             ending = self._returned(
                 attempt, await attempt.definition.fn(job, self._decode(attempt, job))
             )
-        return ending or _suppressed(attempt)
+        return _suppressed(attempt) if ending is _NO_RETURN else ending
 
     def _call_with_middleware_sync(self, attempt: Attempt, job: Job) -> AttemptResult:
-        ending = None
+        ending = _NO_RETURN
         with contextlib.ExitStack() as stack:
             for middleware in self._middleware:
                 stack.enter_context(middleware.attempt(job))
             stack.callback(_raise_failed_try, attempt)
             ending = self._returned(attempt, self._awaited(attempt, self.call_sync(attempt, job)))
-        return ending or _suppressed(attempt)
+        return _suppressed(attempt) if ending is _NO_RETURN else ending
 
     def call_sync(self, attempt: Attempt, job: Job) -> object:
         """Call a sync handler. A child process interrupts a handler only while this method is on
