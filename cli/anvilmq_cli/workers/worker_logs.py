@@ -90,13 +90,20 @@ class JsonLines(logging.Formatter):
             if isinstance(text, str)
         }
         try:
-            return msgspec.json.encode(line, enc_hook=str).decode()
+            return _escape_json(msgspec.json.encode(line, enc_hook=str).decode())
         except (
             TypeError,
             ValueError,
             RecursionError,
         ):  # An extra field has a key or a string that JSON cannot hold.
             return json.dumps({name: str(value) for name, value in line.items()})
+
+
+def _escape_json(line: str) -> str:
+    """Escape the controls that JSON allows, such as U+009B, because logs are read on terminals."""
+    if line.isprintable():
+        return line
+    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in line)
 
 
 class PlainLines(logging.Formatter):

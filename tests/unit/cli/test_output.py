@@ -109,6 +109,15 @@ def test_plain_worker_log_escapes_control_characters():
     assert worker_logs.PlainLines().format(record).endswith("a\\x1b[2J\nValueError: \\x07")
 
 
+def test_json_worker_log_escapes_control_characters_and_keeps_their_values():
+    text = "größe \x1b\x9b2J \u202eexe.txt \U000e0001"
+    record = logging.makeLogRecord({"msg": text, "levelname": "INFO", "response": {"body": text}})
+    line = worker_logs.JsonLines().format(record)
+    assert line.isprintable()
+    assert "größe" in line
+    assert (json.loads(line)["event"], json.loads(line)["response"]) == (text, {"body": text})
+
+
 def test_text_that_stdout_cannot_encode_is_escaped_as_json():
     stdout = io.TextIOWrapper(io.BytesIO(), encoding="ascii", write_through=True)
     Terminal(io.StringIO(), stdout, io.StringIO()).write('{"description": "café 🎉"}')
