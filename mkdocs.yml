@@ -94,6 +94,7 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/limits.md
+      - reference/storage.md
       - reference/pods.md
       - reference/durable-handlers.md
       - reference/node.md

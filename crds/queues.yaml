@@ -266,21 +266,19 @@ spec:
                   completedSeconds:
                     type: integer
                     format: int64
-                    description: Number of seconds to keep a completed job. Defaults to one day. Setting it lowers the default of maxCompleted to 10,000.
+                    description: Number of seconds to keep a completed job. Defaults to one day.
                     minimum: 0
                     maximum: 315360000
                   failedSeconds:
                     type: integer
                     format: int64
-                    description: Number of seconds to keep a failed or cancelled job. Defaults to seven days.
+                    description: Number of seconds to keep a failed or cancelled job. By default, a cancelled job is kept for seven days, and a failed one for as long as there is room.
                     minimum: 0
                     maximum: 315360000
                   maxCompleted:
                     type: integer
                     format: int64
-                    description: >-
-                      Maximum number of completed jobs to keep, or 0 for no limit. Defaults to 1,000,000, or to 10,000 if
-                      completedSeconds is set.
+                    description: Maximum number of completed jobs to keep, or 0 for no limit. Defaults to 1,000,000.
                     minimum: 0
                     maximum: 1000000000000
                   maxFailed:

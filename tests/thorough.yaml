@@ -30,6 +30,13 @@ values:
   run:
     - ANVILMQ_TEST_TYPES=3000 make unit ARGS=tests/unit/sdk/test_generated_values.py
 
+space:
+  tests: 27 workloads that fill a small volume, or are deleted from PostgreSQL
+  needs: [micromamba]
+  run:
+    - $BIN/python -m tests.support.postgres
+    - ANVILMQ_TEST_WORKLOADS=27 ANVILMQ_TEST_DATABASES=postgres make unit ARGS=tests/simulation/space
+
 simulation:
   tests: 1,000 histories that mix every feature of the broker
   needs: [micromamba]

@@ -71,6 +71,7 @@ e2e-postgres: $(STAMP) ## Test the store on PostgreSQL 18, and migration between
 		tests/compatibility/test_repair_upgrade.py::test_catch_up_continues_after_the_upgrade \
 		tests/compatibility/test_repair_upgrade.py::test_dates_with_linked_runs_or_a_moved_tick_are_billed_once \
 		tests/compatibility/test_repair_upgrade.py::test_schedule_that_was_moved_on_its_last_day_ends \
+		tests/simulation/space/test_space_comes_back.py::test_deleting_the_queues_leaves_no_rows_after_a_day \
 		tests/simulation/test_on_call.py::test_histories_pass_on_a_persistent_database \
 		tests/simulation/test_simulation.py::test_random_histories_on_a_persistent_database $(ARGS)
 

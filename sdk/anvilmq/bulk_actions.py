@@ -65,6 +65,7 @@ class BulkActions:
         *,
         reset_attempts: bool = False,
         skip_compensated: bool = True,
+        include_old: bool = False,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Retry the matching jobs once each. `states` defaults to failed.
@@ -73,6 +74,8 @@ class BulkActions:
             reset_attempts: Restore each job's full number of attempts instead of granting one more.
             skip_compensated: Skip the jobs whose durable handlers ran steps after the failure,
                 which may have undone earlier steps. The result lists them in `compensated`.
+            include_old: Also retry the jobs that have outlived the default retention of seven
+                days. Otherwise, the result counts them in `old_failures`.
             **options: See `FilterOptions`.
         """
         return await self._run_action(
@@ -80,6 +83,7 @@ class BulkActions:
                 filter=job_filter(self.name, options),
                 reset_attempts=reset_attempts,
                 include_compensated=not skip_compensated,
+                include_old=include_old,
             ),
             options,
         )
@@ -91,6 +95,7 @@ class BulkActions:
         *,
         failed_in: str = "",
         skip_compensated: bool = True,
+        include_old: bool = False,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Send the matching dead letters back to the queues in which they failed.
@@ -104,12 +109,15 @@ class BulkActions:
             skip_compensated: Skip the jobs whose durable handlers ran steps after the failure,
                 which may have undone earlier steps. Their dead letters are kept, and the result
                 lists the failed jobs in `compensated`.
+            include_old: Also send back the dead letters that themselves failed more than seven
+                days ago, as in `retry_jobs`.
             **options: See `FilterOptions`.
         """
         request = RedriveJobsRequest(
             filter=job_filter(self.name, options),
             failed_in=failed_in,
             include_compensated=not skip_compensated,
+            include_old=include_old,
         )
         return await self._run_action(request, options)
 

@@ -27,10 +27,8 @@ class QueueSettings(TypedDict, total=False):
             means no limit.
         defaults: Retry, lease, timeout and retention options for jobs that do not set their own.
             This replaces all earlier defaults. Retention applies to existing jobs too, and the
-            other options only to new jobs. If you set `retain_completed`, also set `max_completed`,
-            whose default it lowers.
-        max_completed: Number of completed jobs to keep, or 0 for no limit. Defaults to 1,000,000,
-            or to 10,000 if `defaults` sets `retain_completed`.
+            other options only to new jobs.
+        max_completed: Number of completed jobs to keep, or 0 for no limit. Defaults to 1,000,000.
         max_failed: Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no
             limit.
         group_concurrency: Maximum number of running jobs per group. Defaults to 1.

@@ -18,6 +18,9 @@ SAFE_TO_IGNORE = {
     # Without the hash, a worker only matches saved work by name, as the previous release did.
     "StepResult.arguments_hash",
     "Wait.arguments_hash",
+    # The previous release keeps no old failures.
+    "RetryJobsRequest.include_old",
+    "RedriveJobsRequest.include_old",
 }
 """The new request fields that the previous broker may ignore."""
 

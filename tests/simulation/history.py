@@ -29,7 +29,8 @@ OPERATIONS = 120
 SALVAGE_EVERY = 8
 DAY_MS = 86_400_000
 JOB_TABLES = """jobs job_bodies job_progress job_logs attempts results checkpoints edges flows graph_steps
-    graph_dependencies template_uses template_revisions groups receipts dedup pending_steps slots""".split()
+    graph_dependencies template_uses template_revisions groups receipts dedup pending_steps slots
+    discarded_jobs old_failures""".split()
 
 
 async def run(seed, database="memory", calls=None):
@@ -344,7 +345,12 @@ async def finish(world):
         await world.call("UpdateGroup", queue=queue, group_id=group_id, concurrency=0)
     world.clock.advance(40 * DAY_MS)
     await world.advance(20_000)
-    # A scheduler's history has no time limit.
+    # Old failures have no time limit, unless their queues set one.
+    for queue in QUEUES:
+        config = {"defaults": {"retain_failed_ms": 7 * DAY_MS}}
+        await world.call("UpdateQueue", queue=queue, config=config)
+    await world.advance(20_000)
+    # Nor has a scheduler's history.
     for number, created_ms in world.select(
         f"SELECT id, created_ms FROM jobs WHERE id = flow_id AND retain_completed_ms = {HISTORY_MS}"
     ):

@@ -146,6 +146,8 @@ def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[
 
     `damaged` names the damaged tables.
     """
+    _delete_records(db, "job_id IN (SELECT job_id FROM discarded_jobs)")
+    db.execute("DELETE FROM discarded_jobs")
     for statement in _FIND_FLOWS:
         db.execute(statement)
     if "jobs" in damaged:
@@ -160,7 +162,14 @@ def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[
     db.execute(f"DELETE FROM triggers WHERE job_id IN ({_TO_REPEAT})")
     db.execute("DELETE FROM jobs WHERE id IN lost")
     _delete_orphans(db)
+    _delete_records(db, "job_id NOT IN (SELECT id FROM jobs)")
     return report
+
+
+def _delete_records(db: SqliteDatabase, condition: str) -> None:
+    """Delete logs and checkpoints, which have no foreign key to their jobs."""
+    for table in ("job_logs", "checkpoints"):
+        db.execute(f"DELETE FROM {table} WHERE {condition}")
 
 
 def _mark_missing_jobs_as_lost(db: SqliteDatabase) -> None:
@@ -169,6 +178,8 @@ def _mark_missing_jobs_as_lost(db: SqliteDatabase) -> None:
             WHERE t.type = 'table' AND k."table" = 'jobs'"""
     references_without_foreign_key = [
         ("members", "id"),  # A temporary table of the jobs that belong to flows.
+        ("job_logs", "job_id"),
+        ("checkpoints", "job_id"),
         # A receipt records an idempotency key. It has no expiry time until its job finishes.
         ("(SELECT job_id FROM receipts WHERE expires_at IS NULL)", "job_id"),
     ]

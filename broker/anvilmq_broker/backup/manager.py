@@ -63,7 +63,7 @@ class BackupManager:
         self._database = database
         self._clock = clock
         self._log = structlog.get_logger("anvilmq.backup")
-        self._location = policy.location or str(database.data_dir.absolute() / "backups")
+        self._location = policy.location or str(database.data_dir.absolute() / volume.BACKUPS)
         self._keep = policy.keep
         self._history = history.load(database.data_dir)
         self._timing = Timing(policy.schedule, clock, self._history.at_ms)

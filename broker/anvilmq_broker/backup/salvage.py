@@ -67,6 +67,8 @@ EXEMPT: Final = {
     "jobs job_bodies": "Each job has a row in both, so either one shows what the other has lost.",
     "counts group_counts engine": "They are recomputed from the jobs.",
     "tick_histories": "A restore recomputes it.",
+    "discarded_jobs": "A salvage deletes the logs and checkpoints that have no job.",
+    "old_failures": "Retention lists a failed job again if its row is missing.",
     "restart_graces": "A restore clears it.",
     "meta": "It holds only markers, and a restore sets the ones that it needs.",
 }
@@ -178,16 +180,9 @@ def _copy_tables(
     """
     run = connection.execute
     steps = migrations.load("sqlite")
-    # Without this, SQLite refuses a file that is shorter than its header says.
-    run("PRAGMA writable_schema = ON")
-    try:
-        run("ATTACH ? AS damaged", (f"{source.absolute().as_uri()}?mode=ro",))
-    except StoreError as error:
-        # SQLite gives the same error for a file that it may not read as for a damaged schema. Open
-        # the file here, so that a permission problem raises OSError instead of Corrupt.
-        source.open("rb").close()
-        raise Corrupt("its schema is unreadable") from error
+    _attach(connection, source)
     ((version,),) = run("PRAGMA damaged.user_version")
+    run("DETACH damaged")  # A migration can turn off the pragma that the damaged file needs.
     migrations.check_version(version, steps[-1].version)
     for statement in (
         "PRAGMA main.synchronous = OFF",
@@ -198,6 +193,7 @@ def _copy_tables(
     # Copy at the source's schema version, so that the columns match. The later migrations run at
     # the end.
     migrations.migrate(db, steps[: max(version, 1)])
+    _attach(connection, source)
     run("DELETE FROM main.engine")  # Remove the initial row, to make way for the source's.
     run("CREATE TEMP TABLE lost (id INTEGER PRIMARY KEY)")
     run("CREATE TEMP TABLE unreadable (id INTEGER PRIMARY KEY, queue_id, state)")
@@ -219,6 +215,18 @@ def _copy_tables(
     run("PRAGMA writable_schema = OFF")
     migrations.migrate(db, steps)
     return sorted(gaps)
+
+
+def _attach(connection: StdlibConnection, source: Path) -> None:
+    # Without this, SQLite refuses a file that is shorter than its header says.
+    connection.execute("PRAGMA writable_schema = ON")
+    try:
+        connection.execute("ATTACH ? AS damaged", (f"{source.absolute().as_uri()}?mode=ro",))
+    except StoreError as error:
+        # SQLite gives the same error for a file that it may not read as for a damaged schema. Open
+        # the file here, so that a permission problem raises OSError instead of Corrupt.
+        source.open("rb").close()
+        raise Corrupt("its schema is unreadable") from error
 
 
 def _record_owners_of_missing_rows(connection: StdlibConnection, table: str) -> None:

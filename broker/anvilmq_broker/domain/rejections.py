@@ -221,7 +221,7 @@ def key_held(job: Job, holder: JobRef) -> Rejection:
     )
 
 
-def custom_id_in_use(new: NewJob, holder: JobRef | None) -> Rejection:
+def custom_id_in_use(new: NewJob | Job, holder: JobRef | None) -> Rejection:
     """Reject a flow node whose custom ID belongs to an existing job, or to another node if `holder`
     is None.
     """

@@ -133,7 +133,6 @@ class Engine:
         self._trim_delay_ms = GATHER_MS if linger_ms else 0
         self._next_batch_ms: float | None = None
         self._iteration_ms = 0.0
-        self._previous_batch_size = 0
         self.confirm_leadership: Callable[[], None] | None = None
         """Called between receiving requests and handling them. It raises StoreError if another
         engine has taken over.
@@ -302,8 +301,8 @@ class Engine:
         deletions, others = admission.split_deletions(iteration.items + self._long_calls.take_all())
         postponed.add(iteration, admission.reject_writes(iteration, others))
         if not deletions:
-            free_space = self._store.should_free_space()
-            if (prune := self._pruner.due(iteration.now_ms, 0, free_space=free_space)) is None:
+            free_space = self._store.should_free_space(iteration.now_ms)
+            if (prune := self._pruner.due(iteration.now_ms, free_space=free_space)) is None:
                 return
             deletions = [Item(None, 0, prune)]
         iteration.items = deletions[:1]
@@ -418,13 +417,11 @@ class Engine:
             # An earlier batch could not be written. Retry its commands first, and skip pruning.
             yield self._resume(iteration, self._postponed)
         elif prune := self._pruner.due(
-            iteration.now_ms, self._previous_batch_size, free_space=self._store.should_free_space()
+            iteration.now_ms, free_space=self._store.should_free_space(iteration.now_ms)
         ):
             pruning = [Item(None, 0, prune)]
             iteration.items += pruning
-            began = self._clock.monotonic_ms()
             yield pruning
-            self._pruner.record_duration(self._clock.monotonic_ms() - began)
         # A trim deletes the finished jobs that exceed a retention count.
         if trims := self.memory.take_trims():
             yield self._readmit(iteration, [Item(None, 0, trim) for trim in trims])
@@ -439,7 +436,7 @@ class Engine:
             if chunk:
                 iteration.items += chunk
                 yield chunk
-        self._previous_batch_size = iteration.size
+        self._pruner.earn(iteration.size)
         # A command that needs a template rendered may now be able to continue.
         if unrendered := self._long_calls.take_unrendered():
             yield self._readmit(iteration, unrendered)
@@ -457,9 +454,8 @@ class Engine:
         for item in self._long_calls.take_expensive(
             lambda: self._in_time(began) and iteration.bytes < MAX_BYTES
         ):
-            # The size of this batch sets the size of the next pruning pass. Count an expensive
-            # command as many jobs, so that pruning keeps up with it.
-            self._previous_batch_size += costs.MAX_CHEAP_JOBS
+            # Count an expensive command as many jobs, so that pruning keeps up with it.
+            self._pruner.earn(costs.MAX_CHEAP_JOBS)
             yield self._readmit(iteration, [item])
 
     def _readmit(self, iteration: Iteration, items: list[Item]) -> list[Item]:
@@ -518,7 +514,7 @@ class Engine:
                     iteration.responses.append((item.peer, item.call, outcome))
             elif isinstance(outcome, Pruned):
                 self._pruner.pruned(outcome)
-                self._telemetry.pruned_early(outcome.early, iteration.started_ms)
+                self._telemetry.pruned_early(outcome, iteration.started_ms)
             elif isinstance(outcome, Reanchored):
                 memory.scheduler.reanchored(outcome)
         memory.dispatcher.release_unused()

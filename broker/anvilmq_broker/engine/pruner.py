@@ -1,8 +1,9 @@
 """Schedules the deletion of rows whose retention period has passed (rule 1.12).
 
 The store reports when its next row expires, so an idle engine does not need to poll. Rows are then
-deleted in short passes. The size of a pass follows the size of the previous batch, so that pruning
-keeps up with the load.
+deleted in short passes. Each job that the engine adds or settles earns the next pass one row, and
+a full pass that has been earned does not wait. Pruning therefore keeps up with any load, however
+long a pass takes. The store limits a pass by its bytes.
 """
 
 from __future__ import annotations
@@ -26,10 +27,6 @@ EMPTY_PASS_DELAY_MS: Final = 60_000
 MIN_ROWS: Final = 200
 MAX_ROWS: Final = 1_000
 """Maximum number of rows of each kind to delete in one pass."""
-PASS_BUDGET_MS: Final = 10.0
-"""Time budget for one pass. A row limit is not enough, because large payloads take 100 times longer
-to delete.
-"""
 
 
 class Pruner:
@@ -39,8 +36,7 @@ class Pruner:
         self._clock = clock
         self._prune_at_ms = prune_at_ms
         self._has_more_rows = False
-        self._removed = 0
-        self._row_limit = MAX_ROWS
+        self._earned_rows = 0
         self._next_ms: float | None = clock.monotonic_ms() + FIRST_CHECK_MS
         self._next_expiry_ms: int | None = None
 
@@ -55,18 +51,22 @@ class Pruner:
         """The Unix time in milliseconds at which the next row expires, if known."""
         return self._next_expiry_ms
 
-    def due(self, now_ms: int, taken: int, *, free_space: bool = False) -> Prune | None:
+    def earn(self, jobs: int) -> None:
+        """Record that a batch has added or settled this many jobs."""
+        self._earned_rows += jobs
+
+    def due(self, now_ms: int, *, free_space: bool = False) -> Prune | None:
         """Return a Prune command if a pass is due. Report its outcome with `pruned`.
 
         Args:
             now_ms: The current broker time.
-            taken: The number of jobs and settlements in the previous batch.
             free_space: Whether history must be deleted now, before the batch's adds are checked
                 against free space.
         """
-        limit = min(max(taken, MIN_ROWS), self._row_limit)
         if free_space:
-            return Prune(limit, free_space=True)
+            return Prune(self._spend_rows(), free_space=True)
+        if self._has_more_rows and self._earned_rows >= MAX_ROWS:
+            self._wait(0)
         if self._next_expiry_ms is not None and self._next_expiry_ms <= now_ms:
             # The earliest row has expired, so make the next check due now.
             self._next_expiry_ms = None
@@ -78,34 +78,35 @@ class Pruner:
             # The last pass left nothing behind, so ask the store when its next row expires.
             expiry_ms = self._prune_at_ms()
             if expiry_ms is None or expiry_ms > now_ms:
+                self._earned_rows = 0
                 self._next_ms = None
                 self._next_expiry_ms = expiry_ms
                 return None
         self._has_more_rows = False
         # Assume that the pass deletes nothing. Otherwise, `pruned` shortens this delay.
         self._wait(EMPTY_PASS_DELAY_MS)
-        return Prune(limit)
+        return Prune(self._spend_rows())
 
     def pruned(self, outcome: Pruned) -> None:
         """Record the outcome of a pass and schedule the next one."""
-        # `record_duration` uses `_removed` to estimate the time per row. Set it to 0 if the pass
-        # also deleted jobs early to free disk space, because that work would distort the estimate.
-        self._has_more_rows, self._removed = outcome.more, 0 if outcome.early else outcome.rows
-        if outcome.rows or outcome.more:
-            # If the pass left nothing behind, wait longer, so that rows accumulate. A pass runs a
-            # dozen statements however little it finds, and a queue that keeps a fixed number of
+        self._has_more_rows = outcome.more
+        if not outcome.more:
+            self._earned_rows = 0
+        if outcome != Pruned():
+            # If the pass left nothing behind, wait longer, so that rows accumulate. A pass runs
+            # several statements however little it finds, and a queue that keeps a fixed number of
             # finished jobs always has a few to delete.
             self._wait(PAUSE_MS if outcome.more else RECHECK_MS)
-
-    def record_duration(self, ms: float) -> None:
-        """Adjust the row limit based on how long the last pass took."""
-        if self._removed and ms > 0:
-            self._row_limit = min(MAX_ROWS, max(1, int(self._removed * PASS_BUDGET_MS / ms)))
 
     def wrote(self) -> None:
         """Schedule a check for expired rows after a commit."""
         if self._next_ms is None:
             self._wait(RECHECK_MS)
+
+    def _spend_rows(self) -> int:
+        limit = min(max(self._earned_rows, MIN_ROWS), MAX_ROWS)
+        self._earned_rows = max(0, self._earned_rows - limit)
+        return limit
 
     def _wait(self, ms: int) -> None:
         self._next_ms = self._clock.monotonic_ms() + ms

@@ -36,6 +36,7 @@ def recount(db: Database) -> None:
     """Recompute the stored counters from the rows. This scans tables, and the bookkeeping must have
     been folded.
     """
+    db.run("recount_old_failures")
     db.run("recount_pins")
     db.run("recount_clear_jobs")
     db.run("recount_jobs")

@@ -6,7 +6,7 @@ costs one lookup, but it never fires late.
 
 from __future__ import annotations
 
-from typing import Final
+from enum import Enum, auto
 
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.queues.limits import Limits
@@ -14,32 +14,74 @@ from anvilmq_broker.domain.schedules import tick_records
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache, Staged
-from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.history_sizes import HistorySize
 from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
-_KEPT_MS: Final = (
-    0, 0, 0, 0, 0,
-    retention.EVENTS_MAX_AGE_MS + 1, retention.TICKS_MS + 1, retention.TRIGGERS_MS,
-)  # fmt: skip
-"""The retention period to add to each timestamp that `oldest_kept` returns."""
+
+class RowKind(Enum):
+    """The rows that expire independently of a queue's retention."""
+
+    JOBS = auto()
+    GROUPS = auto()
+    RECEIPTS = auto()
+    RESERVATIONS = auto()
+    EVENTS = auto()
+    REMOVED_JOBS = auto()
+    REMOVED_RESULTS = auto()
+    DISCARDED_JOBS = auto()
+    TRIGGERS = auto()
+    TICKS = auto()
+    PRODUCERS = auto()
 
 
 def next_due(cache: Cache, db: Database, limits: Limits) -> int | None:
     """Implement `SqlStore.prune_at_ms`."""
-    *oldest, oldest_producer_ms, first_event = db.run("oldest_kept")[0]
-    if first_event is not None and first_event < cache.next_event - limits.max_events:
+    if cache.removable_queues or cache.due_histories:
         return 0
-    deadlines = [at + kept for at, kept in zip(oldest, _KEPT_MS, strict=True) if at is not None]
-    used_at_ms = [producer.used_at_ms for producer in cache.unfolded.producers.values()]
-    if oldest_producer_ms is not None:
-        used_at_ms.append(oldest_producer_ms)
-    if used_at_ms:
-        idle_since_ms = max(min(used_at_ms), producers_return_by_ms(cache))
-        deadlines.append(idle_since_ms + retention.PRODUCER_IDLE_MS + 1)
+    deadlines = list(row_deadlines(cache, db, limits).values())
     if (at_ms := cache.retained.next_ms()) is not None:
         deadlines.append(int(at_ms))
-    return min(deadlines + _history_deadlines(db, limits), default=None)
+    return min(deadlines, default=None)
+
+
+def row_deadlines(cache: Cache, db: Database, limits: Limits) -> dict[RowKind, int]:
+    """Return when each kind of row next needs pruning, if it ever does. 0 means now."""
+    (
+        group_ms, job_ms, receipt_ms, reservation_ms, result_ms, event_ms, tick_ms, trigger_ms,
+        producer_ms, first_event, removed_event, discarded_job,
+    ) = db.run("oldest_kept")[0]  # fmt: skip
+    deadlines: dict[RowKind, int | None] = {
+        RowKind.JOBS: job_ms,
+        RowKind.GROUPS: group_ms,
+        RowKind.RECEIPTS: receipt_ms,
+        RowKind.RESERVATIONS: reservation_ms,
+        RowKind.REMOVED_RESULTS: result_ms,
+        RowKind.PRODUCERS: _producer_deadline(cache, producer_ms),
+        RowKind.TICKS: min(_history_deadlines(db, limits, tick_ms), default=None),
+    }
+    if first_event is not None:
+        is_over_count = first_event < cache.next_event - limits.max_events
+        too_old_ms = event_ms + retention.EVENTS_MAX_AGE_MS + 1
+        deadlines[RowKind.EVENTS] = 0 if is_over_count else too_old_ms
+    if removed_event is not None and removed_event < (first_event or cache.next_event):
+        deadlines[RowKind.REMOVED_JOBS] = 0
+    if discarded_job is not None:
+        deadlines[RowKind.DISCARDED_JOBS] = 0
+    if trigger_ms is not None:
+        deadlines[RowKind.TRIGGERS] = trigger_ms + retention.TRIGGERS_MS
+    return {kind: at_ms for kind, at_ms in deadlines.items() if at_ms is not None}
+
+
+def _producer_deadline(cache: Cache, oldest_stored_ms: int | None) -> int | None:
+    used_at_ms = [producer.used_at_ms for producer in cache.unfolded.producers.values()]
+    if oldest_stored_ms is not None:
+        used_at_ms.append(oldest_stored_ms)
+    if not used_at_ms:
+        return None
+    idle_since_ms = max(min(used_at_ms), producers_return_by_ms(cache))
+    return idle_since_ms + retention.PRODUCER_IDLE_MS + 1
 
 
 def producers_return_by_ms(cache: Cache) -> int:
@@ -50,12 +92,14 @@ def producers_return_by_ms(cache: Cache) -> int:
     return (cache.opened_at_ms or 0) + cache.longest_restart_grace_ms
 
 
-def _history_deadlines(db: Database, limits: Limits) -> list[int]:
+def _history_deadlines(db: Database, limits: Limits, recent_tick_ms: int | None) -> list[int]:
     """Return the times at which the histories of schedulers need pruning."""
     [(recent_day, old_day, old_rows, deleted_scheduler)] = db.run("history_deadlines")
     if deleted_scheduler is not None or (old_rows or 0) > limits.max_tick_history:
         return [0]
     deadlines = []
+    if recent_tick_ms is not None:
+        deadlines.append(recent_tick_ms + retention.TICKS_MS + 1)
     if recent_day is not None:
         deadlines.append((recent_day + 1) * tick_records.DAY_MS + retention.TICKS_MS)
     if old_day is not None:
@@ -71,11 +115,11 @@ def restore(cache: Cache, db: Database) -> None:
             cache.retained.set(key, at_ms)
 
 
-def update(cache: Cache, staged: Staged, now_ms: int) -> None:
+def update(cache: Cache, db: Database, staged: Staged, now_ms: int) -> None:
     """Update the timers after a commit that pruned or finished jobs."""
     retained = cache.retained
     for key, at_ms in staged.retained.items():
-        if at_ms is None:
+        if at_ms is None or queue_of(key) in staged.deleted_queues:
             retained.drop(key)
         else:
             # A queue that is still due goes behind the other due queues, so that it cannot starve
@@ -86,6 +130,19 @@ def update(cache: Cache, staged: Staged, now_ms: int) -> None:
             at_ms = _due_ms(key, now_ms, prunable, cache.rules(key))
             if key not in retained.deadlines or at_ms < retained.deadlines[key][0]:
                 retained.set(key, at_ms)
+    if db.is_larger_than(retention.MAX_HISTORY_BYTES):
+        _note_completions(cache, staged)
+
+
+def _note_completions(cache: Cache, staged: Staged) -> None:
+    """Have a pruning pass measure the queues in which enough jobs have completed."""
+    for key, change in staged.counts.items():
+        if counter_of(key) == State.COMPLETED and expendable_count(cache, key):
+            history = cache.history_sizes.setdefault(key, HistorySize())
+            # Deletions in the same commit can hide completions, so any change counts.
+            history.unmeasured_jobs += max(change, 1)
+            if history.is_due:
+                cache.due_histories[key] = None
 
 
 def prunable_count(source: Cache | Transaction, key: int) -> int:
@@ -98,40 +155,66 @@ def prunable_count(source: Cache | Transaction, key: int) -> int:
     )
 
 
-def expendable_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
-    """Return the (queue, state) keys that have completed jobs with the default retention."""
-    return [key for key in _default_keys(cache) if prunable_count(counts, key) > 0]
+def expendable_count(source: Cache | Transaction, key: int) -> int:
+    """Return how many completed jobs under a (queue, state) key may be deleted for space."""
+    prunable = prunable_count(source, key)
+    if prunable <= 0:
+        return 0
+    protected = source.rules(key).protected_count
+    return 0 if protected is None else max(0, prunable - protected)
+
+
+def expendable(cache: Cache, counts: Cache | Transaction) -> dict[int, int]:
+    """Return how many completed jobs may make room for new jobs, by (queue, state) key."""
+    spare = {key: expendable_count(counts, key) for key in _completed_keys(cache)}
+    return {key: jobs for key, jobs in spare.items() if jobs > 0}
 
 
 def surplus(cache: Cache, counts: Cache | Transaction) -> dict[int, int]:
-    """Return how many jobs under each of the `expendable_keys` may make room for a backup."""
+    """Return how many completed jobs may make room for a backup, by (queue, state) key."""
     spare = {
-        key: prunable_count(counts, key) - retention.SMALL_COUNT for key in _default_keys(cache)
+        key: prunable_count(counts, key) - retention.SMALL_COUNT
+        for key in expendable(cache, counts)
     }
     return {key: jobs for key, jobs in spare.items() if jobs > 0}
 
 
 def expendable_pinned_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
-    """Like `expendable_keys` for pinned jobs, some of which may be kept only for their graphs."""
-    return [key for key in _default_keys(cache) if _has_pinned_jobs(counts, key)]
+    """Return the keys with the default retention whose jobs may be kept only for their graphs."""
+    return [
+        key
+        for key in _completed_keys(cache)
+        if _has_pinned_jobs(counts, key) and counts.rules(key).protected_count == 0
+    ]
 
 
-def has_expendable_jobs(cache: Cache, db: Database) -> bool:
-    """Return whether a pass could free space by deleting jobs early."""
-    if expendable_keys(cache, cache):
+def can_free_space(cache: Cache, db: Database, limits: Limits, now_ms: int) -> bool:
+    """Return whether a pass could make room for new jobs."""
+    if cache.old_failure_bytes or expendable(cache, cache):
+        return True
+    for _, at_ms, *_ in db.run("oldest_event_sizes", 1):
+        if at_ms < now_ms - retention.RECENT_EVENTS_MS:
+            return True
+    if row_deadlines(cache, db, limits).keys() & {RowKind.DISCARDED_JOBS, RowKind.REMOVED_JOBS}:
         return True
     keys = expendable_pinned_keys(cache, cache)
     rows = db.run_each("first_kept_times", keys) if keys else []
     return any(at_ms is not None for _, *times in rows for at_ms in times)
 
 
-def _default_keys(cache: Cache) -> list[int]:
-    return [
-        count_key(queue.id, State.COMPLETED)
-        for queue in cache.queues.values()
-        if queue.rules.has_default_age(State.COMPLETED)
-        and queue.rules.has_default_count(State.COMPLETED)
-    ]
+def unwanted_old_failures(
+    db: Database, source: Cache | Transaction, key: int, limit: int
+) -> list[Row]:
+    """List the old failures under a (queue, state) key, if the queue now has its own retention."""
+    if counter_of(key) != State.FAILED or not _has_pinned_jobs(source, key):
+        return []
+    if source.rules(key).keeps_old_failures:
+        return []
+    return db.run("old_failures_in_queue", queue_of(key), limit)
+
+
+def _completed_keys(cache: Cache) -> list[int]:
+    return [count_key(queue_id, State.COMPLETED) for queue_id in cache.queue_names]
 
 
 def _has_pinned_jobs(source: Cache | Transaction, key: int) -> bool:
@@ -165,6 +248,8 @@ def due_times(db: Database, keys: list[int], source: Cache | Transaction) -> dic
         candidates = [at_ms + rules.age_ms(state) + 1 for at_ms in starts if at_ms is not None]
         if (deadline := deadlines[key]) is not None:
             candidates.append(deadline)
+        if unwanted_old_failures(db, source, key, 1):
+            candidates.append(0)
         deadlines[key] = min(candidates, default=None)
     return deadlines
 

@@ -142,6 +142,11 @@ def count_key(queue_id: int, counter: int) -> int:
     return queue_id * _COUNTERS_PER_QUEUE + counter
 
 
+def keys_of_queue(queue_id: int) -> range:
+    """Return all (queue, state) keys of a queue."""
+    return range(count_key(queue_id, 0), count_key(queue_id + 1, 0))
+
+
 def queue_of(key: int) -> int:
     """Return the queue ID of a (queue, state) key."""
     return key // _COUNTERS_PER_QUEUE

@@ -264,7 +264,10 @@ async def _check_storage(
     )
     if storage.disk_full:
         sizes = f" ({detail})" if storage.database_bytes else ""
-        remedy = "Expand the volume, or delete jobs with `anvilmq queue clean` or `anvilmq job rm`."
+        remedy = (
+            "Expand the volume, or delete jobs with `anvilmq queue clean` or `anvilmq job rm`. "
+            "Idempotency keys and the history of a schedule go only with their queue or scheduler."
+        )
         if storage.waiting_dead_letters:
             remedy += (
                 " A deleted job's dead letter takes its space, so also empty the dead-letter queue."
@@ -288,6 +291,14 @@ async def _check_storage(
         detail = f"failed jobs that wait for their dead letters: {storage.waiting_dead_letters:,}"
         remedy = "The broker adds the letters while it has disk space, and keeps their jobs."
         yield Finding("letters", "warning", detail, remedy)
+    if storage.deleted_failure_count:
+        age = time_text.short(info.now_at_ms - storage.first_deleted_failure_at_ms)
+        detail = f"old failed jobs that were deleted for space in the last {age}: {storage.deleted_failure_count:,}"
+        remedy = (
+            "Their work was not done. Review the remaining ones with `anvilmq job list --state "
+            "failed`, and retry or delete them."
+        )
+        yield Finding("failures", "warning", detail, remedy)
     if (
         storage.lost_transactions
         and (age_ms := info.now_at_ms - storage.lost_writes_at_ms) < _LOST_WRITES_SHOWN_MS

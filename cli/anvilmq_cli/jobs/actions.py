@@ -122,6 +122,7 @@ def retry(
     restart: bool = False,
     force: bool = False,
     skip_compensated: bool = True,
+    include_old: bool = False,
     accepts: retry_consent.Accepts,
     warn: Callable[[str], None],
 ) -> Action:
@@ -159,6 +160,7 @@ def retry(
         RetryJobsRequest,
         reset_attempts=reset_attempts,
         include_compensated=not skip_compensated,
+        include_old=include_old,
     )
     states = (types.JOB_STATE_FAILED,)
     return Action(
@@ -171,6 +173,7 @@ def redrive(
     *,
     force: bool,
     skip_compensated: bool,
+    include_old: bool,
     accepts: retry_consent.Accepts,
     warn: Callable[[str], None],
 ) -> Action:
@@ -207,6 +210,7 @@ def redrive(
         RedriveJobsRequest,
         failed_in=failed_in,
         include_compensated=not skip_compensated,
+        include_old=include_old,
     )
     return Action(
         "redrive",
@@ -399,8 +403,9 @@ class ActionRunner:
     async def _preview_skips(self, request: FilterRequest, *, dry_run: bool) -> int | None:
         """Ask the broker which jobs a retry or redrive will skip, remember them, and warn the user.
 
-        The broker skips two kinds of job. A "compensated" job ran steps after its failure, such as
-        a rollback. A "handled" job belongs to a workflow that has continued without it.
+        The broker skips old failures and two other kinds of job. A "compensated" job ran steps
+        after its failure, such as a rollback. A "handled" job belongs to a workflow that has
+        continued without it.
 
         Returns:
             The number of matching jobs. It is None if there was no preview, or if the output lists
@@ -417,6 +422,11 @@ class ActionRunner:
                 f"warning: skipping {count_text(len(result.compensated))} in which steps ran after the failure, and may "
                 "have undone earlier steps; add --include-compensated to resume them, or use `anvilmq job retry ID "
                 "--restart` on the job that ran those steps, not on a job that it called"
+            )
+        if result.old_failures:
+            self._cli.terminal.error(
+                f"warning: skipping {count_text(result.old_failures)} that failed more than seven "
+                "days ago; add --include-old to include old failures"
             )
         if result.handled and dry_run:
             self._cli.terminal.error(

@@ -44,6 +44,13 @@ IncludeCompensated = Annotated[
         "With filters, also retry the jobs that ran steps after their failure.",
     ),
 ]
+IncludeOld = Annotated[
+    bool,
+    option(
+        "--include-old",
+        "With filters, also retry the jobs that have outlived the default retention of seven days.",
+    ),
+]
 
 
 class ListFlags(FilterFlags, PageFlags):
@@ -238,6 +245,7 @@ async def retry(
     ] = False,
     force: ForceRetry = False,
     include_compensated: IncludeCompensated = False,
+    include_old: IncludeOld = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
@@ -247,7 +255,8 @@ async def retry(
     Filters match failed jobs unless you set --state, and the command asks for confirmation. A job
     is skipped if it has not finished or another job holds its idempotency key. A filter also skips
     a failure that its workflow has handled, such as an optional step of a completed flow, and a job
-    whose durable handler ran steps after its failure, which may have undone earlier steps. The exit
+    whose durable handler ran steps after its failure, which may have undone earlier steps. It skips
+    jobs that failed more than seven days ago too, unless they have an explicit retention. The exit
     code is 4 if any job is skipped.
 
     A job that you name by ID needs --force, or your confirmation on a terminal, if it has
@@ -277,6 +286,7 @@ async def retry(
         restart=restart,
         force=force,
         skip_compensated=not include_compensated,
+        include_old=include_old,
         accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
         warn=cli.terminal.error,
     )
@@ -297,6 +307,7 @@ async def redrive(
     ] = None,
     force: ForceRetry = False,
     include_compensated: IncludeCompensated = False,
+    include_old: IncludeOld = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
@@ -320,6 +331,7 @@ async def redrive(
         failed_in or "",
         force=force,
         skip_compensated=not include_compensated,
+        include_old=include_old,
         accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
         warn=cli.terminal.error,
     )

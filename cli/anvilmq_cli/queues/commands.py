@@ -93,7 +93,6 @@ async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> 
     not set their own. Retention also applies to existing jobs.
     """
     from anvilmq.errors import QueueNotFound
-    from anvilmq_cli.queues import retention_counts
 
     request = pb.queue.UpdateQueueRequest(queue=queue, config=queue_flags.to_config(flags))
     async with cli.admin() as admin:
@@ -104,7 +103,6 @@ async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> 
                 current = await _fetch(admin, queue)
                 request.config.CopyFrom(queue_flags.to_config(flags, current.config.defaults))
                 request.if_revision = current.revision
-                retention_counts.check(current, request.config)
         with queue_flags.naming_flags():
             _print(cli, (await admin.update_queue(request)).queue)
 

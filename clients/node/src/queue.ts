@@ -218,13 +218,15 @@ export class Queue<
    *
    * @param options Unless `skipCompensated` is false, it also skips the jobs that ran steps after
    *   their failure, which may have undone earlier steps. `compensated` lists their broker IDs.
+   *   Unless `includeOld` is set, it skips those that have outlived the default retention.
    */
   async retryJobs(
-    options: RetryJobsOptions & { skipCompensated?: boolean } = {},
+    options: RetryJobsOptions & { skipCompensated?: boolean; includeOld?: boolean } = {},
   ): Promise<{ skipped: number; compensated?: string[] }> {
-    const { skipCompensated = true, ...selection } = options;
+    const { skipCompensated = true, includeOld = false, ...selection } = options;
     boolean(skipCompensated, "options.skipCompensated");
-    const result = await this[internal.retryAll](selection, { skipCompensated });
+    boolean(includeOld, "options.includeOld");
+    const result = await this[internal.retryAll](selection, { skipCompensated, includeOld });
     return options.skipCompensated || result.compensated.length
       ? result
       : { skipped: result.skipped };
@@ -235,18 +237,26 @@ export class Queue<
    * options.
    *
    * @param options `failedIn` selects the jobs that failed in one queue, and `name` those with one
-   *   name. `skipCompensated` works as in `retryJobs`, and `compensated` lists the failed jobs.
+   *   name. `skipCompensated` and `includeOld` work as in `retryJobs`, and `compensated` lists the
+   *   failed jobs.
    */
   async redriveJobs(
-    options: { failedIn?: string; name?: string; skipCompensated?: boolean } = {},
+    options: {
+      failedIn?: string;
+      name?: string;
+      skipCompensated?: boolean;
+      includeOld?: boolean;
+    } = {},
   ): Promise<{ redriven: number; skipped: number; compensated?: string[] }> {
-    shape({ failedIn: text, name: text, skipCompensated: boolean })(options, "options");
-    const { name, skipCompensated = true } = options;
+    const fields = { failedIn: text, name: text, skipCompensated: boolean, includeOld: boolean };
+    shape(fields)(options, "options");
+    const { name, skipCompensated = true, includeOld = false } = options;
     const failedIn = options.failedIn && toBrokerName(options.failedIn, this.opts.prefix);
     const request = {
       filter: { queue: this.brokerName, name },
       failedIn,
       includeCompensated: !skipCompensated,
+      includeOld,
       pageToken: "",
     };
     const totals = { redriven: 0, skipped: 0 };

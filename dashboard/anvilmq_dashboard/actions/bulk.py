@@ -93,6 +93,7 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
         request.reason = context.reason("Cancelled")
     if isinstance(request, job_api.RetryJobsRequest | job_api.RedriveJobsRequest):
         request.include_compensated = bool(context.param("include_compensated"))
+        request.include_old = bool(context.param("include_old"))
     return ActionPages(request, dry_run=dry_run)
 
 

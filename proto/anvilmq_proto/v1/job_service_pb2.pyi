@@ -469,7 +469,7 @@ class DeleteJobResponse(_message.Message):
     def __init__(self, deleted_count: _Optional[int] = ...) -> None: ...
 
 class RetryJobsRequest(_message.Message):
-    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues", "keep_attempts", "skip_compensated", "include_compensated")
+    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues", "keep_attempts", "skip_compensated", "include_compensated", "include_old")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -479,6 +479,7 @@ class RetryJobsRequest(_message.Message):
     KEEP_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     SKIP_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OLD_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     reset_attempts: bool
     limit: int
@@ -488,7 +489,8 @@ class RetryJobsRequest(_message.Message):
     keep_attempts: bool
     skip_compensated: bool
     include_compensated: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., keep_attempts: _Optional[bool] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ...) -> None: ...
+    include_old: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., keep_attempts: _Optional[bool] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ..., include_old: _Optional[bool] = ...) -> None: ...
 
 class PlannedRun(_message.Message):
     __slots__ = ("flow_id", "name", "run_time_ms", "steps", "step_count", "skip_reason", "time_zone")
@@ -509,7 +511,7 @@ class PlannedRun(_message.Message):
     def __init__(self, flow_id: _Optional[str] = ..., name: _Optional[str] = ..., run_time_ms: _Optional[int] = ..., steps: _Optional[_Iterable[str]] = ..., step_count: _Optional[int] = ..., skip_reason: _Optional[str] = ..., time_zone: _Optional[str] = ...) -> None: ...
 
 class RetryJobsResponse(_message.Message):
-    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "planned_runs")
+    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "planned_runs", "old_failure_count")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -526,6 +528,7 @@ class RetryJobsResponse(_message.Message):
     HANDLED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     PLANNED_RUNS_FIELD_NUMBER: _ClassVar[int]
+    OLD_FAILURE_COUNT_FIELD_NUMBER: _ClassVar[int]
     retried_count: int
     skipped_count: int
     more: bool
@@ -535,10 +538,11 @@ class RetryJobsResponse(_message.Message):
     handled_job_ids: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
     planned_runs: _containers.RepeatedCompositeFieldContainer[PlannedRun]
-    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ...) -> None: ...
+    old_failure_count: int
+    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ..., old_failure_count: _Optional[int] = ...) -> None: ...
 
 class RedriveJobsRequest(_message.Message):
-    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated", "include_compensated")
+    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated", "include_compensated", "include_old")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
@@ -547,6 +551,7 @@ class RedriveJobsRequest(_message.Message):
     FAILED_IN_FIELD_NUMBER: _ClassVar[int]
     SKIP_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OLD_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     limit: int
     dry_run: bool
@@ -555,10 +560,11 @@ class RedriveJobsRequest(_message.Message):
     failed_in: str
     skip_compensated: bool
     include_compensated: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., failed_in: _Optional[str] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ...) -> None: ...
+    include_old: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., failed_in: _Optional[str] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ..., include_old: _Optional[bool] = ...) -> None: ...
 
 class RedriveJobsResponse(_message.Message):
-    __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "already_retried_count")
+    __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "already_retried_count", "old_failure_count")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -575,6 +581,7 @@ class RedriveJobsResponse(_message.Message):
     HANDLED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     ALREADY_RETRIED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    OLD_FAILURE_COUNT_FIELD_NUMBER: _ClassVar[int]
     redriven_count: int
     skipped_count: int
     more: bool
@@ -584,7 +591,8 @@ class RedriveJobsResponse(_message.Message):
     handled_job_ids: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
     already_retried_count: int
-    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried_count: _Optional[int] = ...) -> None: ...
+    old_failure_count: int
+    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried_count: _Optional[int] = ..., old_failure_count: _Optional[int] = ...) -> None: ...
 
 class PromoteJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "include_sleeping")

@@ -26,12 +26,13 @@ def has_expired(node: types_pb2.Job, keep_failed_s: int, now_ms: int) -> bool:
     """Return whether a workspace can be deleted, given the flow or the nested run that owns it.
 
     It expires as soon as its owner completes, or `keep_failed_s` after its owner fails or is
-    cancelled.
+    cancelled. It never outlives its owner's retention.
     """
     if not node.finished_at_ms:
         return False
     return (
         node.state == types_pb2.JOB_STATE_COMPLETED
+        or node.is_old_failure
         or node.finished_at_ms + keep_failed_s * 1_000 <= now_ms
     )
 

@@ -54,6 +54,8 @@ class ActionResult(msgspec.Struct, frozen=True):
         runs: In a dry run of a retry, the selected runs of graphs, with the steps that would run.
         already_retried: In a redrive, how many of the changed dead letters were only deleted,
             because their jobs had already been retried.
+        old_failures: How many of the jobs that a retry or redrive skipped have outlived the
+            default retention. `include_old` includes them.
     """
 
     changed: int = 0
@@ -65,6 +67,7 @@ class ActionResult(msgspec.Struct, frozen=True):
     warnings: list[str] = []
     runs: list[job.PlannedRun] = []
     already_retried: int = 0
+    old_failures: int = 0
 
     @property
     def processed(self) -> int:
@@ -82,6 +85,7 @@ class ActionResult(msgspec.Struct, frozen=True):
             warnings=list(dict.fromkeys(self.warnings + later.warnings)),
             runs=self.runs + later.runs,
             already_retried=self.already_retried + later.already_retried,
+            old_failures=self.old_failures + later.old_failures,
         )
 
 
@@ -111,4 +115,5 @@ class ActionPages:
             warnings=list(getattr(response, "warnings", ())),
             runs=list(getattr(response, "planned_runs", ())),
             already_retried=getattr(response, "already_retried_count", 0),
+            old_failures=getattr(response, "old_failure_count", 0),
         )

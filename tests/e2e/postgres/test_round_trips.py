@@ -17,6 +17,7 @@ from anvilmq_broker.domain.state import ChildFailure, Concurrency, State
 from tests.support.bundles import (
     NO_BACKOFF,
     complete,
+    configure,
     fail,
     identity,
     lease,
@@ -196,3 +197,14 @@ def test_round_trips_do_not_depend_on_the_number_of_jobs(store, workload, varian
     small, large = measure("small", 20), measure("large", 100)
     assert large == small
     assert {label: used for label, (used, budget) in large.items() if used > budget} == {}
+
+
+def test_pruning_pass_skips_the_kinds_of_rows_that_are_not_due(store):
+    store.send(configure(max_completed=1))
+    pipeline = store.store.database.pipeline
+    for _ in range(2):  # Preparing a statement takes a round trip on first use.
+        store.add(*[new_job()] * 100)
+        store.settle(*map(complete, store.claim(100)))
+        before = pipeline.round_trips
+        assert store.prune().jobs >= 99
+    assert pipeline.round_trips - before <= 8

@@ -1,10 +1,13 @@
 """Autovacuum options, and the metrics that show whether vacuum is keeping up."""
 
+import random
 import time
 
 import psycopg
 from prometheus_client.parser import text_string_to_metric_families
 
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.state import State
 from tests.e2e.postgres.brokers import broker_on
 from tests.support.bundles import complete, new_job
 from tests.support.waiting import wait_until
@@ -69,3 +72,20 @@ def test_metrics_show_a_snapshot_and_the_dead_rows_that_it_retains(store, url, t
     )
     assert held["oldest_snapshot_age_seconds"] > released["oldest_snapshot_age_seconds"]
     assert held["table_bytes"] > 0
+
+
+def test_completed_jobs_are_limited_in_bytes_once_the_tables_have_grown(store, monkeypatch):
+    mib = 1 << 20
+    monkeypatch.setattr(retention, "MAX_HISTORY_BYTES", 20 * mib)
+    payload = random.Random(1).randbytes(mib)
+    assert not store.store.database.is_larger_than(20 * mib)
+    for _ in range(80):
+        store.add_one(data=payload)
+        store.settle(complete(store.start()))
+        store.clock.advance(1)
+        store.store.maintain(idle=False)
+        if store.store.prune_at_ms() == 0:
+            store.prune_all()
+    assert 20 <= store.store.counts()["mail", State.COMPLETED] <= 30
+    store.reopen()
+    assert store.store.database.is_larger_than(20 * mib)

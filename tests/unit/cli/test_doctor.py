@@ -161,6 +161,20 @@ def test_writes_that_a_damaged_log_lost_are_reported(shell, broker, monkeypatch)
     )
 
 
+def test_old_failures_that_were_deleted_for_space_are_reported(shell, broker, monkeypatch):
+    first_at_ms = broker.call("GetServerInfo").now_at_ms - 7_200_000
+
+    async def storage_info(*_):
+        return GetStorageInfoResponse(
+            deleted_failure_count=1_200, first_deleted_failure_at_ms=first_at_ms
+        )
+
+    monkeypatch.setattr(Admin, "get_storage_info", storage_info)
+    assert problems(shell)["failures"] == (
+        "old failed jobs that were deleted for space in the last 2h: 1,200"
+    )
+
+
 def test_maintenance_mode_fails_until_the_remedy_is_applied(shell, broker):
     broker.call("SetMaintenance", enabled=True)
     result = shell.run("doctor")

@@ -2,9 +2,6 @@
 
 import pytest
 
-from anvilmq_broker.domain.queues import retention
-from anvilmq_cli.queues import retention_counts
-
 SPEC = """
 name: mail
 paused: true
@@ -153,15 +150,7 @@ def test_rejected_dead_letter_setting_is_named_as_in_the_file(shell, document, f
     assert f": {field}: " in shell.run("queue apply -", stdin=document).err
 
 
-def test_first_retention_time_needs_a_count_if_it_would_delete_jobs(shell, broker, monkeypatch):
-    assert retention_counts.SMALL_COUNT == retention.SMALL_COUNT
-    monkeypatch.setattr(retention_counts, "SMALL_COUNT", 1)
-    for _ in range(2):
-        broker.add()
-        broker.complete(broker.claim())
-    refused = shell.run("queue set mail --retain-completed 7d")
-    assert refused.code == 2
-    assert "Add --max-completed 1000000 to keep them" in refused.err
-    assert shell.run("queue set mail --retain-completed 7d --max-completed 1000000").code == 0
-    assert shell.run("queue set mail --retain-completed 8d").code == 0
+def test_retention_time_keeps_the_default_count(shell, broker):
+    broker.add()
+    assert shell.run("queue set mail --retain-completed 7d").code == 0
     assert config(shell)["maxCompleted"] == "1000000"

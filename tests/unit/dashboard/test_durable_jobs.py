@@ -156,6 +156,18 @@ async def test_bulk_action_skips_and_names_a_compensated_job_and_offers_to_inclu
     assert (await site.queue("orders")).counts == types.JobCounts(waiting=2)
 
 
+async def test_bulk_retry_counts_old_failures_and_offers_to_include_them(site):
+    await site.add("orders")
+    await settle(site, *await site.claim("orders", 1), "FAIL", non_retryable=True)
+    await site.transport.advance(8 * 86_400)
+    await site.sign_in()
+    prompt = await post(site, "/bulk/job/retry?queue=orders&state=failed")
+    assert "The skipped jobs include 1 old failure." in text_of(prompt)
+    override = unescape(re.findall(r'action="([^"]+)" data-action', prompt.text)[-1])
+    await confirm(site, await post(site, override))
+    assert (await site.queue("orders")).counts == types.JobCounts(waiting=1)
+
+
 async def test_restores_hold_is_shown_until_the_broker_resumes(monkeypatch):
     restores.start_on_hold(monkeypatch)
     async with running_site() as site:

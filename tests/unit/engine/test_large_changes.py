@@ -6,12 +6,13 @@ from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import StorageFull
 from anvilmq_broker.domain.messages.admin import BulkAction
 from anvilmq_broker.domain.messages.attempts import LogLine, Report
-from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
+from anvilmq_broker.domain.messages.checkpoints import NewStep, SaveSteps
+from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.maintenance import FollowClock, ResumeBroker
 from tests.support import bundles
-from tests.support.bulk_actions import bulk_batches
+from tests.support.bulk_actions import run_bulk
 from tests.support.clock import FakeClock
-from tests.support.graphs import run_deferred_work
+from tests.support.graphs import add_graph, run_deferred_work, step
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver, file_store
@@ -128,36 +129,69 @@ def test_backup_of_a_hold_that_was_ending_stays_on_hold_after_a_restore(store):
     assert store.reopen().restore_held_at_ms
 
 
-def add_flow_with_long_logs(store):
-    flow = add_flow(store, node("root", *[node(f"item-{index}") for index in range(20)]))
+def write_long_logs(store):
     lines = [LogLine(store.now_ms, "info", "x" * 900)] * 1_000
     for running in store.claim(20):
         store.send(Report(bundles.lease(running), lines=lines))
         store.settle(bundles.complete(running))
+
+
+def add_flow_with_long_logs(store):
+    flow = add_flow(store, node("root", *[node(f"item-{index}") for index in range(20)]))
+    write_long_logs(store)
     return flow
 
 
-def log_lines(store):
-    [(count,)] = store.store.database.execute("SELECT count(*) FROM job_logs")
+def records(store):
+    """Count the log lines and checkpoints."""
+    [(count,)] = store.store.database.execute(
+        "SELECT (SELECT count(*) FROM job_logs) + (SELECT count(*) FROM checkpoints)"
+    )
     return count
+
+
+def prune_records(store):
+    """Return the log lines and checkpoints that remain before the first pass and after each."""
+    counts = [records(store)]
+    while store.store.prune_at_ms() == 0:
+        store.prune()
+        counts.append(records(store))
+    assert store.store.violations() == []
+    return list(dict.fromkeys(counts))
 
 
 @pytest.mark.parametrize("action", [BulkAction.DELETE, BulkAction.OBLITERATE])
 def test_bulk_action_deletes_the_logs_of_a_flow_in_parts(store, action):
     flow = add_flow_with_long_logs(store)
-    batches = bulk_batches(store, action, force=True, limit=100)
-    remaining = [log_lines(store) for _ in batches]
-    assert [count for count in remaining if count < 20_000] == [12_000, 4_000, 0]
+    run_bulk(store, action, force=True, limit=100)
     assert not store.exists(flow.ref)
+    assert prune_records(store) == [20_000, 12_000, 4_000, 0]
 
 
-def test_deleting_a_flow_by_its_id_deletes_its_logs_in_parts(store):
+def test_deleting_a_flow_by_its_id_deletes_its_logs_in_parts_even_after_a_restart(store):
     flow = add_flow_with_long_logs(store)
-    for remaining in (12_000, 4_000):
-        deleted = store.send(DeleteJob(flow.ref))
-        assert log_lines(store) == remaining
-        assert deleted.must_repeat
     assert store.send(DeleteJob(flow.ref)) == DeletedJobs(21)
+    store.reopen()
+    assert prune_records(store) == [20_000, 12_000, 4_000, 0]
+
+
+def test_deleting_a_flow_deletes_its_checkpoints_in_parts(store):
+    flow = add_flow(store, node("root", *[node(f"item-{index}") for index in range(20)]))
+    for running in store.claim(20):
+        lease = bundles.lease(running)
+        store.send(SaveSteps([NewStep(lease, f"step-{index}", b"1") for index in range(1_000)]))
+        store.settle(bundles.complete(running))
+    store.send(DeleteJob(flow.ref))
+    assert prune_records(store) == [20_000, 12_000, 4_000, 0]
+
+
+def test_retry_discards_the_logs_of_a_loop_in_parts(store):
+    graph = add_graph(store, step("list"), step("convert", "list", for_each=list(range(20))))
+    graph.complete("list")
+    write_long_logs(store)
+    store.send(RetryJob(graph["list"], force=True))
+    assert graph.states()["list"] == "waiting"
+    assert prune_records(store) == [20_000, 12_000, 4_000, 0]
 
 
 async def test_one_request_deletes_a_flow_with_long_logs(store, tmp_path):
@@ -175,4 +209,4 @@ def test_refused_deletion_keeps_the_logs(store):
     flow = add_flow_with_long_logs(store)
     store.start()
     assert store.send(DeleteJob(flow.ref)).reason == "JOB_ACTIVE"
-    assert log_lines(store) == 20_000
+    assert prune_records(store) == [20_000]

@@ -175,3 +175,46 @@ async def test_deletion_works_during_a_backup_unless_its_checkpoint_would_not_fi
         draining = rig.broker.ask(BulkBatch(BulkAction.DRAIN, JobFilter("old")))
         await rig.engine.advance(3_000)
         assert draining.result().changed == 16
+
+
+@rule("1.13")
+async def test_events_give_way_to_new_jobs_except_for_the_most_recent(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        await rig.add_one(queue="early")
+        await rig.engine.advance(60_000)
+        await rig.add_one(queue="recent")
+        rig.other_files = 50 * MIB
+        rig.seconds += 1
+        with capture_logs() as logs:
+            await rig.add_one(queue="last")
+        assert len(rig.store.database.execute("SELECT first FROM events")) == 2
+        assert [entry["event"] for entry in logs] == ["events_pruned_early"]
+        assert rig.store.violations() == []
+
+
+@rule("1.13")
+async def test_events_stay_while_completed_jobs_can_make_room(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        for _ in range(60):
+            await rig.run()
+            await rig.engine.advance(11_000)
+        assert rig.metric("anvilmq_jobs_pruned_early_total") > 0
+        assert rig.store.database.execute("SELECT min(first) FROM events") == [(1,)]
+
+
+@rule("1.12")
+async def test_old_failures_give_way_to_new_jobs_but_recent_failures_do_not(tmp_path):
+    def fail(delivery):
+        return bundles.fail(delivery, non_retryable=True)
+
+    async with SmallVolume(tmp_path) as rig:
+        old = await rig.run(outcome=fail)
+        await rig.engine.advance(8 * 86_400_000)
+        recent = await rig.run(outcome=fail)
+        assert await rig.exists(old)
+        rig.other_files = 50 * MIB
+        rig.seconds += 1
+        await rig.add_one()
+        assert not await rig.exists(old)
+        assert await rig.exists(recent)
+        assert (await rig.broker.query(GetStorageInfo())).deleted_failure_count == 1

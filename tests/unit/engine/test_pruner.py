@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 
+from anvilmq_broker.domain.messages.attempts import Claim
 from anvilmq_broker.domain.messages.jobs import JobFound, WaitJob
-from anvilmq_broker.domain.messages.maintenance import Pruned
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.pruner import (
     EMPTY_PASS_DELAY_MS,
     FIRST_CHECK_MS,
+    MAX_ROWS,
     MIN_ROWS,
-    PASS_BUDGET_MS,
     PAUSE_MS,
     RECHECK_MS,
     Pruner,
@@ -25,13 +26,12 @@ HOUR = 3_600_000
 
 
 class PrunerHarness:
-    """A pruner whose simulated store reports its next expiry as `at` and takes `row_ms` per row."""
+    """A pruner whose simulated store reports its next expiry as `at`."""
 
     def __init__(self, at: int | None) -> None:
         self.clock = FakeClock()
         self.at = at
         self.looks = 0
-        self.row_ms = 0.0
         self.limits: list[int] = []
         self.pruner = Pruner(self.clock, self._next_expiry)
 
@@ -44,11 +44,11 @@ class PrunerHarness:
         self.limits = []
         for _ in range(0, ms, 10):
             self.clock.advance(10)
-            if (prune := self.pruner.due(self.clock.wall_ms(), taken)) is not None:
+            self.pruner.earn(taken)
+            if (prune := self.pruner.due(self.clock.wall_ms())) is not None:
                 self.limits.append(prune.limit)
                 removed = prune.limit if rows is None else rows
                 self.pruner.pruned(Pruned(removed, removed, more))
-                self.pruner.record_duration(self.row_ms * removed)
         return len(self.limits)
 
 
@@ -90,7 +90,7 @@ def test_a_trickle_of_expired_rows_is_deleted_in_few_passes() -> None:
 
 
 @rule("1.12")
-def test_pass_size_follows_the_previous_batch_size() -> None:
+def test_pass_size_follows_the_load() -> None:
     harness = PrunerHarness(0)
     harness.run(20_000, more=True)
     harness.run(100, taken=10, more=True)
@@ -100,15 +100,37 @@ def test_pass_size_follows_the_previous_batch_size() -> None:
 
 
 @rule("1.12")
-def test_slow_deletes_reduce_the_pass_size() -> None:
+def test_full_batches_do_not_wait_for_the_pause_between_passes() -> None:
     harness = PrunerHarness(0)
     harness.run(20_000, more=True)
-    harness.row_ms = 1
-    harness.run(100, more=True)
-    assert harness.limits[1:] == [PASS_BUDGET_MS] * 9
-    harness.row_ms = 0.01
-    harness.run(100, more=True)
-    assert harness.limits[1:] == [MIN_ROWS] * 9
+    for _ in range(5):
+        harness.pruner.earn(MAX_ROWS)
+        assert harness.pruner.due(harness.clock.wall_ms()) == Prune(MAX_ROWS)
+        harness.pruner.pruned(Pruned(MAX_ROWS, MAX_ROWS, more=True))
+    assert harness.pruner.due(harness.clock.wall_ms()) is None
+
+
+@rule("1.12")
+async def test_retention_keeps_up_although_each_statement_takes_a_millisecond(rig, monkeypatch):
+    run = rig.store.database.run
+
+    def run_remotely(*arguments):
+        rig.clock.advance(1)
+        return run(*arguments)
+
+    await rig.send(bundles.configure(max_completed=100))
+    await rig.engine.advance(FIRST_CHECK_MS)
+    monkeypatch.setattr(rig.store.database, "run", run_remotely)
+    counts = []
+    for _ in range(40):
+        await rig.add(*[bundles.new_job()] * 500)
+        claimed = await rig.send(Claim(bundles.identity(), [bundles.QUEUE], 500))
+        await rig.settle(*map(bundles.complete, claimed.deliveries))
+        rig.clock.advance(20)
+        counts.append(rig.store.counts()[bundles.QUEUE, State.COMPLETED])
+    # A pass that has caught up waits for more rows, so the count moves within a range.
+    assert max(counts[20:]) <= max(counts[:20]) + 500
+    assert min(counts[20:]) <= 600
 
 
 def test_empty_pass_delays_the_next_one() -> None:

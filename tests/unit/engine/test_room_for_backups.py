@@ -28,6 +28,7 @@ class Disk:
         self.other_mib = 0
         self.seconds = 0
         options |= {"free_space": self.space, "monotonic": lambda: self.seconds}
+        options["backup_directory"] = directory / volume.BACKUPS
         self.store = StoreDriver(
             lambda: file_store(directory, rng=SeededRandom(), durability="relaxed", **options),
             FakeClock(),
@@ -48,8 +49,15 @@ class Disk:
 
     def prune(self):
         self.seconds += 1
-        while self.store.store.should_free_space():
+        while self.store.store.should_free_space(self.store.now_ms):
             self.store.send(Prune(200, free_space=True))
+
+    def back_up(self, file_name, mib):
+        path = self.directory / volume.BACKUPS / file_name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("wb") as copy:
+            copy.truncate(mib * MIB)
+        self.prune()
 
     def completed(self, queue=bundles.QUEUE):
         return self.store.store.counts().get((queue, State.COMPLETED), 0)
@@ -95,6 +103,31 @@ def test_copy_of_a_running_backup_does_not_cause_more_deletions(disk):
     assert disk.store.store.accepts_adds()
 
 
+@pytest.mark.parametrize("file_name", ["anvilmq-1-before-upgrade.db", ".1f.tmp/anvilmq-1.db"])
+def test_local_backup_does_not_delete_the_history_that_left_room_for_it(disk, file_name):
+    disk.other_mib = 512
+    disk.complete(150)
+    before = disk.completed()
+    disk.back_up(file_name, before)
+    assert disk.completed() == before
+
+
+def test_schedule_keeps_room_for_its_next_backup_beside_a_manual_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(retention, "SMALL_COUNT", SPARED)
+    disk = Disk(tmp_path, kept_backups=2)
+    disk.other_mib = 500
+    disk.complete(80)
+    before = disk.completed()
+    disk.back_up("anvilmq-1-scheduled.db", before)
+    disk.back_up("anvilmq-2-scheduled.db", before)
+    after_scheduled = disk.completed()
+    disk.back_up("anvilmq-3-manual.db", before)
+    after_manual = disk.completed()
+    disk.store.store.stop()
+    assert after_scheduled == before
+    assert before // 2 < after_manual < before
+
+
 def test_backup_spares_the_newest_jobs_of_each_queue_and_the_jobs_of_graphs(disk):
     loop = step("load", for_each=[1], job={"queue": "items"})
     graph = add_graph(disk.store, loop, step("approve", "load", signal=0))
@@ -110,12 +143,21 @@ def test_backup_spares_the_newest_jobs_of_each_queue_and_the_jobs_of_graphs(disk
     assert disk.store.exists(item)
 
 
-def test_queue_with_seven_days_of_retention_keeps_the_small_count(disk):
-    week = PolicyPatch(retain_completed_ms=7 * 86_400_000)
-    disk.store.send(bundles.configure(defaults=week))
-    disk.other_mib = 720
+@pytest.mark.parametrize(
+    ("settings", "kept"),
+    [
+        ({"defaults": PolicyPatch(retain_completed_ms=7 * 86_400_000)}, SPARED),
+        ({"defaults": PolicyPatch(retain_completed_ms=86_400_000), "max_completed": 1_000_000}, 30),
+        ({"defaults": PolicyPatch(retain_completed_ms=retention.FOREVER_MS)}, 30),
+    ],
+    ids=["only a time", "time and count", "forever"],
+)
+@pytest.mark.parametrize("other_mib", [720, 850], ids=["for a backup", "for new jobs"])
+def test_queue_with_a_time_loses_only_jobs_beyond_the_small_count(disk, settings, kept, other_mib):
+    disk.store.send(bundles.configure(**settings))
     disk.complete(30)
-    assert disk.completed() == 30
-    disk.store.clock.advance(6 * 86_400_000)
     disk.store.prune_all()
-    assert disk.completed() == SPARED
+    assert disk.completed() == 30
+    disk.other_mib = other_mib
+    disk.prune()
+    assert disk.completed() == kept

@@ -7,6 +7,7 @@ COLD: Final = {
     "all_counts",
     "all_queues",
     "all_restart_graces",
+    "count_old_failure_bytes",
     "count_waiting_letters",
     "delete_all_restart_graces",
     "flag_restored_run_records",

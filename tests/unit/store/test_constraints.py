@@ -33,6 +33,8 @@ INVARIANT_VIOLATIONS: Final = {
     "derived_history_sizes": "UPDATE ticks SET is_old = 1",
     "derived_tick_open_runs": "UPDATE ticks SET open_runs = 5",
     "derived_pending_differs": "UPDATE jobs SET pending = 1 WHERE state = 3",
+    "derived_old_failure_not_failed": "INSERT INTO old_failures VALUES (999, 1, 0, 1)",
+    "derived_records_without_job": "INSERT INTO job_logs VALUES (999, 1, 0, 'info', 1, 'line')",
     "derived_pinned_without_parent": "UPDATE jobs SET pinned = 1 WHERE state = 1",
     "derived_held_by_ended_child": """INSERT INTO edges (parent_id, child_id, key, policy)
         SELECT 1, id, 'k', 1 FROM jobs WHERE state = 6""",

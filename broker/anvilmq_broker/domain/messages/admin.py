@@ -128,6 +128,7 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
             still read.
         skip_compensated: Whether RETRY and REDRIVE skip the jobs that would resume compensated work
             (rule 10.6).
+        include_old: Whether RETRY and REDRIVE also apply to old failures (rule 1.12).
     """
 
     action: BulkAction
@@ -147,6 +148,7 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     failed_in: str = ""
     keep_for_parent: bool = False
     skip_compensated: bool = False
+    include_old: bool = False
 
 
 class PlannedRun(Value, frozen=True):
@@ -185,6 +187,7 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
         flows: The flows whose jobs were changed, for the audit log.
         runs: In a dry run of RETRY, the selected runs of graphs.
         already_retried: For REDRIVE, how many of the changed dead letters were only deleted.
+        old_failures: How many of the skipped jobs are old failures.
     """
 
     changed: int = 0
@@ -198,3 +201,4 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     flows: tuple[JobRef, ...] = ()
     runs: tuple[PlannedRun, ...] = ()
     already_retried: int = 0
+    old_failures: int = 0

@@ -95,13 +95,9 @@ class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
 
 
 class DeletedJobs(msgspec.Struct, frozen=True, array_like=True, tag=120):
-    """The number of jobs that were deleted.
-
-    With `must_repeat`, the command has deleted only some of their logs, and must be sent again.
-    """
+    """The number of jobs that were deleted."""
 
     count: int
-    must_repeat: bool = False
 
 
 class Policy(Value, frozen=True):
@@ -193,6 +189,7 @@ class JobRecord(Value, frozen=True):
         state: The stored state. The reader must report a delayed job as waiting once it is due.
         lease_expires_at_ms: When the lease expires. The engine sets this.
         in_restart_grace: Whether a restart grace period extends the lease. The engine sets this.
+        is_old_failure: Whether the job is an old failure or is kept for one. Only GetJob sets this.
         caused_by: The scheduled run that replaced this job, or the child that caused it to fail.
         node: The job's position in its flow, if it is part of one.
     """
@@ -246,6 +243,7 @@ class JobRecord(Value, frozen=True):
     waiting_approvals: int = 0
     pinned_spec_hashes: dict[str, str] | None = None
     in_restart_grace: bool = False
+    is_old_failure: bool = False
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

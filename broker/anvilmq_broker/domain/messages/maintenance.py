@@ -66,8 +66,8 @@ class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """Delete rows that are past their retention (rule 1.12). Returns Pruned.
 
     `limit` applies separately to each kind of row, so that a backlog of one kind does not delay the
-    others. With `free_space`, the oldest completed jobs that have only the default retention are
-    also deleted if space is low.
+    others. With `free_space`, the oldest history that has only the default retention is also
+    deleted if space is low.
     """
 
     limit: int = 500
@@ -75,17 +75,33 @@ class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Pruned(msgspec.Struct, frozen=True, array_like=True, tag=107):
-    """The number of jobs and of rows that were deleted. `more` is true if another Prune has work to
-    do.
+    """The outcome of a pruning pass, or of a part of one.
 
-    `rows` also counts the jobs that were pinned for their graphs. `early` is the number of
-    additional jobs that were deleted to free space.
+    Attributes:
+        jobs: The number of jobs that were deleted because their retention had ended.
+        rows: The number of expired rows of all kinds that were deleted or pinned.
+        more: Whether another Prune has work to do.
+        early: The number of completed jobs that were deleted for space.
+        early_events: The number of events that were deleted for space.
+        old_failures: The number of old failures that were deleted for space.
     """
 
-    jobs: int
-    rows: int
-    more: bool
+    jobs: int = 0
+    rows: int = 0
+    more: bool = False
     early: int = 0
+    early_events: int = 0
+    old_failures: int = 0
+
+    def __add__(self, other: Pruned) -> Pruned:
+        return Pruned(
+            jobs=self.jobs + other.jobs,
+            rows=self.rows + other.rows,
+            more=self.more or other.more,
+            early=self.early + other.early,
+            early_events=self.early_events + other.early_events,
+            old_failures=self.old_failures + other.old_failures,
+        )
 
 
 class FollowClock(msgspec.Struct, frozen=True, array_like=True, tag=27):

@@ -39,8 +39,8 @@ class QueueControls(Value, frozen=True):
         declared_pause_at_ms: When a manifest paused the queue. The two pauses are separate, so that
             applying a manifest never ends a manual pause.
         limited_until_ms: The end of a temporary limit that was set with RateLimitFor.
-        obliterated: Whether the queue is hidden while it has no jobs. Its row is kept, so that its
-            ID is not reused.
+        obliterated: Whether the queue is hidden while it has no jobs. A pruning pass deletes its
+            row once it holds nothing.
         recent_starts: The starts that count towards rate limits, with one entry for each window
             length.
         is_released: Whether the settings are those of a resource that has been deleted.

@@ -54,6 +54,9 @@ class StorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=501):
     replaced_database_bytes: dict[str, int] = {}
     disk_full: bool = False
     waiting_dead_letters: int = 0
+    old_failure_bytes: int = 0
+    deleted_failure_count: int = 0
+    first_deleted_failure_at_ms: int = 0
 
 
 class CreateBackup(msgspec.Struct, frozen=True, array_like=True, tag=502):

@@ -106,11 +106,7 @@ def job_defaults(settings: QueueSettings) -> PolicyPatch | None:
 
 def max_completed(settings: QueueSettings) -> int:
     """Return how many completed jobs the queue keeps, or 0 if there is no limit."""
-    if settings.max_completed is not None:
-        return settings.max_completed
-    if settings.defaults.retain_completed_ms is not None:
-        return retention.SMALL_COUNT
-    return retention.DEFAULT_COUNT
+    return retention.DEFAULT_COUNT if settings.max_completed is None else settings.max_completed
 
 
 def retention_rules(settings: QueueSettings) -> retention.QueueRules:
@@ -126,4 +122,5 @@ def retention_rules(settings: QueueSettings) -> retention.QueueRules:
         retention.DEFAULT.failed_ms if failed_ms is None else failed_ms,
         is_completed_ms_set=completed_ms is not None,
         is_failed_ms_set=failed_ms is not None,
+        is_max_completed_set=settings.max_completed is not None,
     )

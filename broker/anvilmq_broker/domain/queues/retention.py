@@ -14,6 +14,8 @@ _DAY: Final = 24 * 60 * _MINUTE
 PRODUCER_IDLE_MS: Final = 10 * _MINUTE
 """How long a producer's last response is kept, so that a retried request gets it again."""
 EVENTS_MAX_AGE_MS: Final = _DAY
+RECENT_EVENTS_MS: Final = 10_000
+"""Events of this age are never deleted for space, so that readers that keep up see no gap."""
 TICKS_MS: Final = 8 * _DAY
 """How long a tick is remembered after both its scheduled and actual time, so that it cannot fire
 twice (rule 6.2).
@@ -45,13 +47,21 @@ It is far above FOREVER_MS, so that the time at which a finished job expires als
 root.
 """
 DEFAULT_COUNT: Final = 1_000_000
-"""How many completed jobs a queue keeps if it sets neither a time nor a count."""
+"""How many completed jobs a queue keeps if it sets no count."""
 SMALL_COUNT: Final = 10_000
-"""How many completed jobs a queue keeps if it sets only a time.
+"""How many completed jobs a queue keeps when a backup needs room.
 
-Such a queue is exempt from early pruning, so the default count could fill its volume. Any other
-queue keeps this many when jobs are pruned early to make room for a backup.
+A queue that sets only a time also keeps them when new jobs need room.
 """
+MAX_HISTORY_BYTES: Final = 1 << 30
+"""The size of a queue's completed jobs, in a database whose free space the broker cannot see."""
+MAX_OLD_FAILURE_BYTES: Final = 1 << 30
+"""The total size of the failed jobs that a broker keeps past the default retention."""
+_OLD_FAILURE_SHARE: Final = 20
+DELETED_FAILURES_MS: Final = 7 * _DAY
+"""How long the deletion of old failures is reported."""
+MAX_IDLE_QUEUES: Final = 100_000
+"""A broker with more queues than this forgets those that have no jobs, keys or settings."""
 MAX_COUNT: Final = 100_000
 """The largest retention count. Applying a count reads that many index entries."""
 SMALL_RESULT_BYTES: Final = 4 << 10
@@ -74,6 +84,7 @@ class QueueRules(msgspec.Struct, frozen=True):
     Attributes:
         is_completed_ms_set: Whether the queue sets that time itself, even to the default value.
         is_failed_ms_set: The same for failed jobs.
+        is_max_completed_set: The same for the count of completed jobs.
     """
 
     max_completed: int = DEFAULT_COUNT
@@ -82,6 +93,21 @@ class QueueRules(msgspec.Struct, frozen=True):
     failed_ms: int = 7 * _DAY
     is_completed_ms_set: bool = False
     is_failed_ms_set: bool = False
+    is_max_completed_set: bool = False
+
+    @property
+    def keeps_old_failures(self) -> bool:
+        """Whether the queue sets no retention for failed jobs, so that they outlive the default."""
+        return self.has_default_age(State.FAILED) and self.has_default_count(State.FAILED)
+
+    @property
+    def protected_count(self) -> int | None:
+        """How many of the newest completed jobs are never deleted for space, or None for all."""
+        if not self.is_completed_ms_set:
+            return 0 if self.has_default_count(State.COMPLETED) else None
+        if self.is_max_completed_set or self.completed_ms == FOREVER_MS:
+            return None
+        return SMALL_COUNT
 
     def age_ms(self, state: int) -> int:
         """Return how long a job that finished in `state` is kept."""
@@ -103,8 +129,32 @@ class QueueRules(msgspec.Struct, frozen=True):
         if state != State.COMPLETED:
             return self.max_failed == DEFAULT.max_failed
         if self.max_completed == DEFAULT_COUNT:
-            return not self.is_completed_ms_set
+            return not (self.is_completed_ms_set and self.is_max_completed_set)
         return self.max_completed == SMALL_COUNT
 
 
 DEFAULT: Final = QueueRules()
+
+
+class DeletedFailures(msgspec.Struct, frozen=True):
+    """How many old failures were deleted for space, and when. It is stored as JSON."""
+
+    count: int = 0
+    first_at_ms: int = 0
+    last_at_ms: int = 0
+
+    def as_of(self, now_ms: int) -> DeletedFailures:
+        """Return the record, or an empty one if its last deletion is no longer reported."""
+        return self if now_ms < self.last_at_ms + DELETED_FAILURES_MS else DeletedFailures()
+
+    def plus(self, count: int, now_ms: int) -> DeletedFailures:
+        """Return the record after another deletion."""
+        current = self.as_of(now_ms)
+        return DeletedFailures(current.count + count, current.first_at_ms or now_ms, now_ms)
+
+
+def max_old_failure_bytes(volume_bytes: int | None) -> int:
+    """Return the limit on the size of the old failures, which is at most 5% of a known volume."""
+    if volume_bytes is None:
+        return MAX_OLD_FAILURE_BYTES
+    return min(MAX_OLD_FAILURE_BYTES, volume_bytes // _OLD_FAILURE_SHARE)

@@ -61,6 +61,7 @@ async def retry_jobs(
         reset_attempts=request.reset_attempts,
         keep_attempts=request.keep_attempts,
         skip_compensated=not request.include_compensated,
+        include_old=request.include_old,
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RetryJobsResponse(
@@ -96,6 +97,7 @@ async def redrive_jobs(
         _job_filter(call, request, states),
         failed_in=failed_in,
         skip_compensated=not request.include_compensated,
+        include_old=request.include_old,
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RedriveJobsResponse(
@@ -243,6 +245,7 @@ async def _run(
             warnings=tuple(dict.fromkeys(total.warnings + batch.warnings)),
             runs=total.runs + batch.runs,
             already_retried=total.already_retried + batch.already_retried,
+            old_failures=total.old_failures + batch.old_failures,
         )
         # Skipped jobs do not count toward the limit. Otherwise a client that repeats the call
         # without a page token could spend its whole limit on the same skipped jobs every time.
@@ -277,6 +280,7 @@ def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
         "compensated_job_ids": result.ids,
         "handled_job_ids": result.handled,
         "warnings": result.warnings,
+        "old_failure_count": result.old_failures,
     }
 
 

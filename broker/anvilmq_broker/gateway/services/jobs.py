@@ -372,8 +372,6 @@ async def delete_job(
         ref, request.force, request.allow_missing, call.allowed, request.keep_for_parent
     )
     result = await context.submit(command, DeletedJobs, call.source)
-    while result.must_repeat:
-        result = await context.submit(command, DeletedJobs, call.source)
     return pb.DeleteJobResponse(deleted_count=result.count)
 
 

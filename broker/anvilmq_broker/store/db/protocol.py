@@ -162,6 +162,13 @@ class Database(ABC):
         """Return how much data to delete so that a backup fits, once for each measurement."""
         return 0
 
+    def is_larger_than(self, size_bytes: int) -> bool:
+        """Return whether jobs take this much space on a volume that the broker cannot see.
+
+        The result may be slightly out of date.
+        """
+        return False
+
     def metrics(self) -> Snapshot:
         """Return the metrics that are specific to this kind of database."""
         return []

@@ -64,6 +64,8 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],
         "schedulers": _schedulers(db),
         "removed_jobs": db.run("export_removed_jobs"),
+        "discarded_jobs": db.run("export_discarded_jobs"),
+        "old_failures": db.run("export_old_failures"),
         "pending_steps": db.run("all_tasks"),
         "restart_graces": db.run("all_restart_graces"),
         "ticks": db.run("export_ticks"),

@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.jobs import (
     LogPage,
     Wait,
 )
-from anvilmq_broker.domain.state import WaitReason
+from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
@@ -32,7 +32,13 @@ from anvilmq_broker.store.queries import (
     queue_queries,
     records,
 )
-from anvilmq_broker.store.rows import checkpoint_rows, group_rows, job_rows, template_uses
+from anvilmq_broker.store.rows import (
+    checkpoint_rows,
+    group_rows,
+    job_rows,
+    old_failure_rows,
+    template_uses,
+)
 
 
 def get_jobs(
@@ -50,13 +56,15 @@ def get_jobs(
     )
     bodies = records.bodies_of(db, full) if full else {}
     attempts = records.attempts_of(db, with_history) if with_history else {}
+    unsuccessful = [job.number for job, _, _ in loaded if job.state > State.COMPLETED]
+    old_failures = old_failure_rows.among(db, cache, unsuccessful)
 
     def respond(query: GetJob) -> JobFound:
         job, labels, node = found[query.ref]
         body = (
             bodies[job.number] if query.full else view.Body(labels=job_rows.unpack_strings(labels))
         )
-        return _describe(
+        response = _describe(
             cache,
             db,
             query,
@@ -66,6 +74,9 @@ def get_jobs(
             attempts=attempts.get(job.number, []),
             node=node,
         )
+        if job.number in old_failures:
+            return JobFound(msgspec.structs.replace(response.job, is_old_failure=True))
+        return response
 
     return [
         respond(query) if query.ref in found else rejections.job_not_found(query.ref)

@@ -81,7 +81,7 @@ def execute(cache: Cache, db: Database, query: Query, now_ms: int) -> QueryResul
         case ListQueues():
             return queue_queries.list_queues(cache, db, query, now_ms)
         case GetStorageInfo():
-            return storage_queries.count_rows(cache, db, query)
+            return storage_queries.count_rows(cache, db, query, now_ms)
         case GetTemplate():
             return template_queries.get_template(db, query)
         case ListTemplates():

@@ -10,19 +10,24 @@ from anvilmq_broker.domain.leadership import LostWrites
 from anvilmq_broker.domain.messages.storage import GetStorageInfo, StorageInfo
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import old_failure_rows
 
 RECEIPTS_PER_QUERY: Final = 50_000
 
 
-def count_rows(cache: Cache, db: Database, query: GetStorageInfo) -> StorageInfo:
+def count_rows(cache: Cache, db: Database, query: GetStorageInfo, now_ms: int) -> StorageInfo:
     """Count the jobs, the events and one page of the receipts. A stored total would slow down every
     keyed add.
     """
     lost = msgspec.json.decode(db.scalar("get_lost_writes") or "{}", type=LostWrites)
+    deleted = old_failure_rows.load_deleted(db).as_of(now_ms)
     info = StorageInfo(
         lost_writes_at_ms=lost.at_ms,
         lost_transactions=lost.batches,
         waiting_dead_letters=cache.waiting_letters,
+        old_failure_bytes=cache.old_failure_bytes,
+        deleted_failure_count=deleted.count,
+        first_deleted_failure_at_ms=deleted.first_at_ms,
     )
     if query.skip_counts:
         return info

@@ -1,7 +1,7 @@
 """Recognizes *lapsed* jobs, which hold no custom ID (rule 1.17).
 
-A job has lapsed if it is stored only for its graph, its scheduler's latest runs or a repair.
-Retention would otherwise have removed it.
+A job has lapsed if it is stored only for its graph, its scheduler's latest runs or a repair, or as
+an old failure. Retention would otherwise have removed it.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.protocol import Database
 
 
 class Retained(NamedTuple):
-    """The reasons for which a finished job of a flow is stored.
+    """The reasons for which a finished job is stored.
 
     Attributes:
         is_kept: Whether a pruning pass would have deleted the job, but for `kept_jobs`.
@@ -31,6 +33,11 @@ class Retained(NamedTuple):
     needing_parent: int | None
 
 
+def can_lapse(flow: JobRef | int | None, state: int) -> bool:
+    """Return whether a finished job in this flow and state can be stored after it has lapsed."""
+    return flow is not None or state == State.FAILED
+
+
 def among(
     db: Database, numbers: Iterable[int], has_expired: Callable[[Retained], bool] | None = None
 ) -> set[int]:
@@ -43,7 +50,7 @@ def among(
     if not wanted:
         return set()
     expired = []
-    for row in db.run_each("retained_flow_jobs", wanted):
+    for row in db.run_each("retained_jobs", wanted):
         job = Retained(*row)
         is_expired = job.is_pinned or (has_expired is not None and has_expired(job))
         if is_expired and not job.halts_group:

@@ -83,9 +83,9 @@ WHERE k.state + 0 = COMPLETED AND coalesce(length(r.data), 0) <= :max_bytes;
 SELECT c.job_id FROM rows CROSS JOIN checkpoints AS c ON c.child_id = :child_id AND c.child_id IS NOT NULL;
 
 -- name: delete_checkpoints
--- Delete a job's checkpoints and signals.
--- params: job_id int
-DELETE FROM checkpoints WHERE job_id = :job_id;
+-- Delete the checkpoints and signals of jobs.
+-- each: job_id int
+DELETE FROM checkpoints WHERE job_id IN (SELECT :job_id FROM rows);
 
 -- name: export_checkpoints
 -- Export all checkpoints.

@@ -10,7 +10,7 @@ FROM rows CROSS JOIN jobs AS j ON j.queue_id = :queue_id AND j.custom_id = :cust
 -- each: id int
 UPDATE jobs SET custom_id = NULL WHERE id IN (SELECT :id FROM rows);
 
--- name: retained_flow_jobs
+-- name: retained_jobs
 -- Get the fields of `lapsed_jobs.Retained` for those of these jobs that have finished.
 -- each: id int
 SELECT id, queue_id, state, finished_at, prune_at, pinned, graph_completed_at IS NOT NULL, HALTS_GROUP,

@@ -72,11 +72,23 @@ WITH RECURSIVE in_slots (id) AS (
 SELECT count(*) FROM jobs
 WHERE pinned = 1 AND (state < COMPLETED OR NOT (
     IS_NEEDED OR id IN (SELECT id FROM in_slots) OR coalesce(graph_completed_at, 0) > 0
+    OR EXISTS (SELECT 1 FROM old_failures WHERE job_id = jobs.id)
     OR (graph_completed_at IS NOT NULL AND flow_id IN (SELECT flow_id FROM kept_runs))
     OR (graph_completed_at IS NOT NULL AND flow_id IN (
         SELECT r.flow_id FROM jobs AS r WHERE IS_GRAPH_ROOT AND r.state <> COMPLETED
     ))
 ));
+
+-- name: derived_old_failure_not_failed
+-- Count the old failures that have been retried or deleted, but are still listed.
+SELECT count(*) FROM old_failures AS o
+WHERE NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id = o.job_id AND jobs.state + 0 = FAILED);
+
+-- name: derived_records_without_job
+-- Count the deleted jobs whose logs or checkpoints no pruning pass will delete.
+SELECT count(*) FROM (SELECT job_id FROM job_logs UNION SELECT job_id FROM checkpoints) AS owners
+WHERE NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id = owners.job_id)
+AND NOT EXISTS (SELECT 1 FROM discarded_jobs AS d WHERE d.job_id = owners.job_id);
 
 -- name: derived_held_by_ended_child
 -- Count finished children that still block a parent, except for failures under BLOCK_PARENT.

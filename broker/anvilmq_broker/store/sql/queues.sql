@@ -57,3 +57,23 @@ SELECT q.queue_id, (
         ORDER BY j.queue_id DESC, j.id DESC LIMIT :max_rows
     ) WHERE run_at > :now_ms
 ) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
+
+-- name: delete_empty_queues
+-- Delete those of these queues that have no jobs, keys or groups.
+-- each: id small
+DELETE FROM queues WHERE id IN (SELECT :id FROM rows)
+AND (SELECT 1 FROM jobs AS j INDEXED BY jobs_by_state WHERE j.queue_id IN (queues.id) ORDER BY j.queue_id, j.state, j.id LIMIT 1) IS NULL
+AND (SELECT 1 FROM receipts AS r WHERE r.queue_id = queues.id LIMIT 1) IS NULL
+AND (SELECT 1 FROM dedup AS d WHERE d.queue_id = queues.id LIMIT 1) IS NULL
+AND (SELECT 1 FROM groups AS g WHERE g.queue_id = queues.id LIMIT 1) IS NULL
+RETURNING id;
+
+-- name: delete_counts_of_queues
+-- Delete the job counts of deleted queues, by their (queue, state) keys.
+-- each: id small
+DELETE FROM counts WHERE id IN (SELECT :id FROM rows);
+
+-- name: delete_group_counts_of_queues
+-- The same for their group counts.
+-- each: id small
+DELETE FROM group_counts WHERE id IN (SELECT :id FROM rows);

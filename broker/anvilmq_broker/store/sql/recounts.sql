@@ -2,9 +2,14 @@
 -- Return a row if a migration has asked for the counters to be recomputed.
 DELETE FROM meta WHERE key = 'recount_requested' RETURNING key;
 
+-- name: recount_old_failures
+-- Take the jobs that a salvage has lost off the list of old failures.
+DELETE FROM old_failures WHERE NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id = old_failures.job_id AND jobs.state = FAILED);
+
 -- name: recount_pins
 -- Clear the retention exemption of the jobs that no parent or group needs. Pruning pins a graph's jobs again.
-UPDATE jobs SET UNPINNED WHERE pinned = 1 AND (state < COMPLETED OR NOT IS_NEEDED);
+UPDATE jobs SET UNPINNED WHERE pinned = 1 AND (state < COMPLETED OR NOT IS_NEEDED)
+AND NOT EXISTS (SELECT 1 FROM old_failures WHERE job_id = jobs.id);
 
 -- name: recount_clear_jobs
 -- Delete the job counts.

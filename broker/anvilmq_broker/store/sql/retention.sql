@@ -20,6 +20,23 @@ SELECT finished_at, STORED_BYTES, PRUNING_COLUMNS FROM jobs
 WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
 ORDER BY finished_at, id LIMIT :page;
 
+-- name: completed_sizes_after
+-- List the finish times, numbers and sizes of a queue's completed jobs after a position, in the order of completion.
+-- A job with a retention count has a limit of its own.
+-- params: queue_id small, at_ms int, after int, finished_before int, page small
+SELECT finished_at, id, CASE WHEN keep_completed IS NULL THEN CAST(ALL_STORED_BYTES AS bigint) ELSE 0 END FROM jobs
+WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
+AND finished_at >= :at_ms AND (finished_at > :at_ms OR id > :after) AND finished_at < :finished_before
+ORDER BY finished_at, id LIMIT :page;
+
+-- name: completed_up_to
+-- List a queue's oldest completed jobs, up to a position in the order of completion.
+-- params: queue_id small, at_ms int, last int, page small
+SELECT PRUNING_COLUMNS FROM jobs
+WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
+AND finished_at <= :at_ms AND (finished_at < :at_ms OR id <= :last)
+ORDER BY finished_at, id LIMIT :page;
+
 -- name: past_own_retention
 -- List the finished jobs whose own retention has expired.
 -- params: now_ms int, page small
@@ -119,19 +136,19 @@ WHERE e.policy = BLOCK_PARENT AND coalesce(c.prune_at, c.keep_failed) IS NOT NUL
 -- the number of its last line and its number of checkpoints.
 -- params: min_bytes small
 -- each: id int
-SELECT jobs.id, STORED_BYTES, coalesce((SELECT max(l.line) FROM job_logs AS l WHERE l.job_id = jobs.id), 0),
+SELECT jobs.id, coalesce(STORED_BYTES, 0), coalesce((SELECT max(l.line) FROM job_logs AS l WHERE l.job_id = jobs.id), 0),
     (SELECT count(*) FROM checkpoints AS c WHERE c.job_id = jobs.id)
 FROM (SELECT :id AS id FROM rows) AS jobs
 WHERE STORED_BYTES > :min_bytes OR EXISTS (SELECT 1 FROM job_logs AS l WHERE l.job_id = jobs.id)
 OR EXISTS (SELECT 1 FROM checkpoints AS c WHERE c.job_id = jobs.id);
 
 -- name: delete_jobs
--- Delete finished jobs. Foreign keys delete their related rows.
+-- Delete finished jobs. Foreign keys delete their related rows, except for logs and checkpoints.
 -- each: id int
 DELETE FROM jobs WHERE id IN (SELECT :id FROM rows) AND state + 0 >= COMPLETED;
 
 -- name: pin_children
--- Remove expired jobs from the retention indexes while a parent or a halted group still needs them.
+-- Remove expired jobs from the retention indexes while something still needs them.
 -- each: id int
 UPDATE jobs SET pinned = 1 WHERE id IN (SELECT :id FROM rows) RETURNING queue_id, state, prune_at;
 
@@ -148,7 +165,7 @@ RETURNING queue_id, state, prune_at;
 UPDATE jobs SET UNPINNED WHERE id IN (SELECT :id FROM rows) AND pinned = 1 RETURNING queue_id, state, prune_at;
 
 -- name: remove_jobs
--- Delete jobs in any state. Foreign keys delete their related rows.
+-- Delete jobs in any state. Foreign keys delete their related rows, except for logs and checkpoints.
 -- each: id int
 DELETE FROM jobs WHERE id IN (SELECT :id FROM rows)
 RETURNING queue_id, state, prune_at, pinned;
@@ -172,6 +189,12 @@ SELECT first FROM events WHERE first < :first_kept ORDER BY first LIMIT :page;
 -- List the event rows that are within the count limit but too old.
 -- params: older_than int, first_kept int, page small
 SELECT first FROM events WHERE at_ms < :older_than AND first >= :first_kept ORDER BY at_ms LIMIT :page;
+
+-- name: oldest_event_sizes
+-- List the first event rows, each with its time, its number of events and its size.
+-- params: page small
+SELECT first, at_ms, transitions, length(body) + coalesce(length(bookkeeping), 0) FROM events
+WHERE first > 0 ORDER BY first LIMIT :page;
 
 -- name: delete_events
 -- Delete event rows.
@@ -201,8 +224,8 @@ SELECT k.key, (
 ) FROM (SELECT :key AS key FROM rows) AS k;
 
 -- name: oldest_kept
--- Get the oldest timestamp of each kind of row that expires independently of queue retention, and the first event
--- number.
+-- Get the oldest timestamp of each kind of row that expires independently of queue retention, the first event
+-- number, and the first of each kind of row that deleted jobs leave behind.
 SELECT
     (SELECT min(expires_at) FROM groups WHERE expires_at IS NOT NULL),
     (SELECT min(prune_at) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0),
@@ -213,4 +236,6 @@ SELECT
     (SELECT min(fired_at) FROM ticks WHERE is_old = 0),
     (SELECT min(at_ms) FROM triggers),
     (SELECT min(used_at) FROM producers),
-    (SELECT min(first) FROM events);
+    (SELECT min(first) FROM events),
+    (SELECT min(last_event) FROM removed_jobs),
+    (SELECT min(job_id) FROM discarded_jobs);

@@ -231,7 +231,7 @@ export abstract class QueueBase<
    */
   protected async [internal.retryAll](
     options: RetryJobsOptions,
-    { keepAttempts = false, cancelled = false, skipCompensated = true } = {},
+    { keepAttempts = false, cancelled = false, skipCompensated = true, includeOld = false } = {},
   ): Promise<{ skipped: number; compensated: string[] }> {
     checkRetryJobs(options, "options");
     const failed = cancelled
@@ -253,6 +253,7 @@ export abstract class QueueBase<
           filter,
           keepAttempts,
           includeCompensated: !skipCompensated,
+          includeOld,
           pageToken,
         })
         .catch(ignoreNotFound);

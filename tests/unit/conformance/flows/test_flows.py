@@ -306,7 +306,8 @@ def test_child_results_are_kept_for_retrying_a_failed_parent(store: StoreDriver)
 
 @rule("1.12")
 def test_children_of_a_failed_parent_are_pruned_with_it(store: StoreDriver) -> None:
-    flow = add_flow(store, node("root", node("a", node("b", policy=policy(retain_completed_ms=0)))))
+    child = node("a", node("b", policy=policy(retain_completed_ms=0)))
+    flow = add_flow(store, node("root", child, policy=policy(retain_failed_ms=7 * 86_400_000)))
     store.settle(complete(store.start()))
     store.settle(complete(store.start()))
     store.settle(fail(store.start(), non_retryable=True))

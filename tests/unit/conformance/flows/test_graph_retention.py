@@ -145,6 +145,7 @@ def test_items_go_with_a_failed_root(store, removal):
     if removal == "request":
         store.send(DeleteJob(graph.ref))
     else:
+        store.send(bundles.configure(max_failed=100))  # The root would be an old failure.
         wait(store, 4 * DAY + 1)
     assert store.store.counts() == {}
 
@@ -197,7 +198,7 @@ def test_low_disk_space_removes_kept_items_after_other_jobs(store, monkeypatch):
     add_completed(store, 1)
     monkeypatch.setattr(store.store.database, "bytes_to_free", lambda **_: 1)
     remaining = []
-    while store.store.should_free_space():
+    while store.store.should_free_space(store.now_ms):
         store.send(Prune(1, free_space=True))
         remaining.append(count_stored(store, items))
     assert remaining == [2, 1, 0]

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from anvilmq.pods import workspace
 from anvilmq_broker.gateway.status import Failure
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
@@ -145,6 +146,20 @@ async def test_retry_is_refused_once_the_workspace_has_expired_and_its_remedy_wo
         "the retry needs files from a workspace that was kept for only 3600 seconds after its run ended; "
         "start a new run, or retry from step 'download' (with `flow retry`, use --from download)"
     )
+    await api.call("RetryJob", job_id=await job_at(api, flow_id, "download"), force=True)
+    assert await api.work() == ["download", "connect", "load"]
+
+
+@rule("1.12")
+async def test_workspace_ends_when_its_run_becomes_an_old_failure(api):
+    keep_failed_s = 30 * 86_400
+    flow_id = await fail_after_download(api, step("load", "connect"), keep_failed_s=keep_failed_s)
+    for days, has_expired in ((6, False), (2, True)):
+        await api.engine.advance(days * 24 * HOUR)
+        run = (await api.call("GetJob", job_id=flow_id)).job
+        assert workspace.has_expired(run, keep_failed_s, api.clock.wall_ms()) == has_expired
+    message = await error_of(api, "RetryFlow", flow_id=flow_id)
+    assert "a workspace that was deleted when its run became an old failure" in message
     await api.call("RetryJob", job_id=await job_at(api, flow_id, "download"), force=True)
     assert await api.work() == ["download", "connect", "load"]
 

@@ -56,15 +56,15 @@ async def test_deleting_a_scheduler_gives_its_runs_the_retention_of_their_queue(
     for name in ("kept", "deleted"):
         await schedule(api, name, history={"completed": 5, "failed": 5})
     kept = await run(api, "kept")
-    for failing in ([], [], ["check"], []):
-        await run(api, "deleted", failing)
+    _, _, failed, _ = [await run(api, "deleted", failing) for failing in ([], [], ["check"], [])]
     unfinished = (await api.call("TriggerScheduler", name="deleted")).flow_id
     await api.call("DeleteScheduler", name="deleted")
     await api.work()
     await api.engine.advance(120_000)
-    assert {job.flow_id for job in await api.stored()} == {kept, unfinished}
+    assert {job.flow_id for job in await api.stored()} == {kept, failed, unfinished}
     await wait_days(api, 2)
-    assert {job.flow_id for job in await api.stored()} == {kept}
+    assert {job.flow_id for job in await api.stored()} == {kept, failed}
+    assert (await api.call("GetJob", job_id=failed)).job.is_old_failure
 
 
 async def counted_template(api):

@@ -65,7 +65,10 @@ def test_retention_keeps_the_job_that_halts_a_group_until_it_is_resumed(store, o
     assert store.store.violations() == []
     store.send(ResumeGroup(QUEUE, "a"))
     store.prune_all()
-    assert not store.exists(failed)
+    if own_retention is None:
+        assert store.job(failed).is_old_failure
+    else:
+        assert not store.exists(failed)
 
 
 @rule("1.12")

@@ -18,9 +18,7 @@ MAX_COMPLETED = 10_000
 
 
 @rule("1.12")
-@pytest.mark.parametrize(
-    ("state", "age"), [(State.COMPLETED, DAY), (State.FAILED, 7 * DAY), (State.CANCELLED, 7 * DAY)]
-)
+@pytest.mark.parametrize(("state", "age"), [(State.COMPLETED, DAY), (State.CANCELLED, 7 * DAY)])
 def test_retention_age_depends_on_the_terminal_state(
     store: StoreDriver, state: State, age: int
 ) -> None:
@@ -62,22 +60,19 @@ def test_unfinished_jobs_are_never_pruned(store: StoreDriver) -> None:
 
 
 @rule("1.12")
-def test_queue_keeps_more_than_ten_thousand_completed_jobs_by_default(store: StoreDriver) -> None:
+def test_queue_keeps_more_than_ten_thousand_jobs_without_a_count(store: StoreDriver) -> None:
     for _ in range(11):
         store.add(*[new_job()] * 1_000)
         store.settle(*map(complete, store.claim(1_000)))
     store.reopen()
     assert store.prune_all() == 0
+    store.send(configure(defaults=PolicyPatch(retain_completed_ms=30 * DAY)))
+    assert store.prune_all() == 0
 
 
 @rule("1.12")
-@pytest.mark.parametrize(
-    "settings",
-    [{"max_completed": MAX_COMPLETED}, {"defaults": PolicyPatch(retain_completed_ms=7 * DAY)}],
-    ids=["count", "only a time"],
-)
-def test_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver, settings) -> None:
-    store.send(configure(**settings))
+def test_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver) -> None:
+    store.send(configure(max_completed=MAX_COMPLETED))
     store.send(AddJobs([new_job("other")]))
     store.settle_one(complete(store.start("other")))
     for _ in range(11):

@@ -234,7 +234,8 @@ def test_marked_runs_outlive_their_retention_until_the_marks_are_removed(schedul
     assert store.state(JobRef(second.number, second.created_ms)) == State.FAILED
     schedules.send(DeleteScheduler("s"))
     store.prune_all()
-    assert [run.state for run in schedules.runs()] == [State.WAITING]
+    assert [run.state for run in schedules.runs()] == [State.WAITING, State.FAILED]
+    assert store.job(JobRef(second.number, second.created_ms)).is_old_failure
 
 
 def test_restore_ends_the_repair_and_flags_its_ticks(schedules, store):

@@ -45,6 +45,7 @@ class Maintenance:
         directory: Path,
         *,
         ballast: volume.Ballast,
+        backup_directory: Path | None,
         kept_backups: int,
         monotonic: Callable[[], float],
         free_space: Callable[[Path], tuple[int, int]],
@@ -52,7 +53,8 @@ class Maintenance:
     ) -> None:
         self._directory = directory
         self._ballast = ballast
-        self._copies = kept_backups + 1
+        self._backup_directory = backup_directory
+        self._kept_backups = kept_backups
         self._monotonic = monotonic
         self._free_space = free_space
         self._warn = warn
@@ -149,10 +151,11 @@ class Maintenance:
             self._bytes_to_free = (
                 max(0, floor + HEADROOM_BYTES - free - reusable) if can_help else 0
             )
-            # A backup that is in progress uses the room that was kept for it.
+            # A backup, finished or not, uses the room that was kept for it.
             in_use = self._wal_bytes() + volume.temporary_bytes(self._directory)
+            in_use += self._stored_backup_bytes()
             room = free + in_use - self._pending_growth(used + reusable)
-            room_per_copy = (room - floor - BACKUP_HEADROOM_BYTES) // self._copies
+            room_per_copy = (room - floor - BACKUP_HEADROOM_BYTES) // (self._kept_backups + 1)
             self._backup_shortfall = max(0, used - room_per_copy)
             if free >= floor + volume.MIN_FREE_FOR_BALLAST:
                 self._ballast.create()
@@ -167,6 +170,19 @@ class Maintenance:
         # Deleting the reserve file freed as much space as the WAL's size limit, so the checkpoint
         # now fits.
         self._checkpoint(connection, "TRUNCATE")
+
+    def _stored_backup_bytes(self) -> int:
+        """Return the size of the backups in a local directory for which room was kept.
+
+        A schedule always needs room for its next copy, so manual backups must not take that.
+        """
+        if self._backup_directory is None:
+            return 0
+        in_progress = sum(map(volume.directory_bytes, self._backup_directory.glob(".*.tmp")))
+        sizes = sorted(volume.backup_sizes(self._backup_directory), reverse=True)
+        if self._kept_backups:
+            sizes = sizes[: self._kept_backups]
+        return in_progress + sum(sizes)
 
     def _wal_bytes(self) -> int:
         try:

@@ -34,6 +34,8 @@ STAGING: Final = "copy.tmp"
 COMPACT_COPY: Final = f"{STAGING}/anvilmq.db"
 DOWNLOADS: Final = "download.tmp"
 """A directory for the copy of a remote backup that a running broker is verifying."""
+BACKUPS: Final = "backups"
+"""The default location of backups."""
 REPLACED: Final = "replaced"
 """A directory in which the operator keeps each data directory that a restore has replaced."""
 BALLAST_FILE: Final = "ballast"
@@ -340,6 +342,11 @@ def temporary_bytes(directory: Path) -> int:
         return sum(map(_size, copies))
     except FileNotFoundError:
         return 0  # The copy has just been removed.
+
+
+def backup_sizes(directory: Path) -> list[int]:
+    """Return the sizes of the finished backups in a directory, which need not exist."""
+    return [_size(path) for path in directory.glob("anvilmq-*.db")]
 
 
 def sizes(directory: Path) -> dict[str, int]:

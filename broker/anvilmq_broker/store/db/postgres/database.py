@@ -65,6 +65,7 @@ _MIN_ROWS_TO_START_EARLY: Final = 16
 system call.
 """
 _ROWS_BETWEEN_GROWTH_CHECKS: Final = 2_000
+_BYTES_BETWEEN_GROWTH_CHECKS: Final = 16 << 20
 
 
 class PostgresDatabase(Database):
@@ -103,6 +104,8 @@ class PostgresDatabase(Database):
         self._inserts: dict[tuple[Table, tuple[str, ...], tuple[str, ...]], str] = {}
         self._vacuum = Vacuum(self, migrations.table_names("postgres"))
         self._rows_since_growth_check = 0
+        self._bytes_since_growth_check = 0
+        self._table_bytes = 0
         self._bound_bytes = 0
         self._prepared: dict[str, tuple[list[Format], bool]] = {}
         self._connection: psycopg.Connection[Row] | None = None
@@ -135,6 +138,7 @@ class PostgresDatabase(Database):
             else f"SELECT set_config(name, reset_val, false) {_TIME_LIMITS}"
         )
         self._vacuum.tune()
+        self._table_bytes = self._vacuum.table_bytes()
         return version
 
     def close(self) -> None:
@@ -263,10 +267,18 @@ class PostgresDatabase(Database):
         )
 
     def maintain(self, idle: bool) -> bool:
-        if self._rows_since_growth_check >= _ROWS_BETWEEN_GROWTH_CHECKS:
+        if (
+            self._rows_since_growth_check >= _ROWS_BETWEEN_GROWTH_CHECKS
+            or self._bytes_since_growth_check >= _BYTES_BETWEEN_GROWTH_CHECKS
+        ):
             self._rows_since_growth_check = 0
+            self._bytes_since_growth_check = 0
             self._vacuum.analyze_grown_tables()
+            self._table_bytes = self._vacuum.table_bytes()
         return False
+
+    def is_larger_than(self, size_bytes: int) -> bool:
+        return self._table_bytes > size_bytes
 
     def metrics(self) -> Snapshot:
         return self._vacuum.metrics()
@@ -334,7 +346,9 @@ class PostgresDatabase(Database):
             # Report errors in statement order, and leave none to interrupt the caller's rollback.
             self.flush()
             raise
-        self._bound_bytes += sum(map(len, filter(None, values)))
+        bound_bytes = sum(map(len, filter(None, values)))
+        self._bound_bytes += bound_bytes
+        self._bytes_since_growth_check += bound_bytes
         self._rows_since_growth_check += len(columns[0]) if columns else 1
         if name not in self._prepared:
             self._prepared[name] = (

@@ -16,6 +16,10 @@ _TABLE_OPTIONS: Final = {
     # Truncation takes an exclusive lock, which would block the engine.
     "vacuum_truncate": "false",
 }
+_CONTENT_BYTES: Final = """
+    SELECT sum(pg_table_size(name))
+    FROM unnest('{job_bodies,results,job_logs,checkpoints,attempts,job_progress}'::regclass[]) AS name
+"""
 _OLDEST_SNAPSHOT: Final = """
     SELECT coalesce(max(age(horizon)), 0), coalesce(extract(epoch FROM now() - min(started)), 0)::float8 FROM (
         SELECT coalesce(backend_xmin, backend_xid), xact_start FROM pg_stat_activity
@@ -53,6 +57,11 @@ class Vacuum:
         has_grown = "reltuples < 100000 AND pg_stat_get_live_tuples(oid) > 2 * reltuples + 200"
         for (table,) in self._db.execute(f"SELECT relname {self._from_tables} AND {has_grown}"):
             self._db.execute(f"ANALYZE (SKIP_LOCKED) {table}")
+
+    def table_bytes(self) -> int:
+        """Return the size of the tables that hold the contents of jobs, with their free space."""
+        ((total,),) = self._db.execute(_CONTENT_BYTES)
+        return int(total)
 
     def metrics(self) -> Snapshot:
         """Return the gauges that show whether vacuum is keeping up."""

@@ -84,7 +84,7 @@ def retry_warnings(tx: Transaction, repeated: Sequence[Job]) -> tuple[str, ...]:
 
 
 def _that_can_lapse(jobs: Sequence[Job]) -> list[Job]:
-    return [job for job in jobs if job.custom_id and job.flow is not None]
+    return [job for job in jobs if job.custom_id and lapsed_jobs.can_lapse(job.flow, job.state)]
 
 
 def _stored_keys(tx: Transaction, jobs: Iterable[NewJob | Job]) -> set[tuple[int, str]]:
@@ -102,17 +102,17 @@ def _look_up(tx: Transaction, keys: set[tuple[int, str]]) -> _Lookup:
 
     matches: dict[Key, Match] = {}
     unretained = []
-    finished_in_flows = []
+    candidates = []
     for row in tx.db.run_rows("find_custom_ids", sorted(keys)):
         queue_id, custom_id, number, created_ms, state, finished_at, prune_at, flow_id = row
         if finished_at is not None:
             if _retention_end(tx, queue_id, state, finished_at, prune_at) == finished_at:
                 unretained.append(number)
                 continue
-            if flow_id is not None:
-                finished_in_flows.append(number)
+            if lapsed_jobs.can_lapse(flow_id, state):
+                candidates.append(number)
         matches[tx.queue_name(queue_id), custom_id] = Match(JobRef(number, created_ms), state)
-    lapsed = lapsed_jobs.among(tx.db, finished_in_flows, has_expired)
+    lapsed = lapsed_jobs.among(tx.db, candidates, has_expired)
     holders = {key: match for key, match in matches.items() if match.ref.number not in lapsed}
     return _Lookup(holders, unretained, sorted(lapsed))
 

@@ -41,23 +41,3 @@ def count_fitting(tx: Transaction, numbers: Sequence[int], copied: Mapping[int, 
             if room < 0:
                 return max(index, 1)
     return len(numbers)
-
-
-def delete_excess_logs(tx: Transaction, numbers: Sequence[int]) -> bool:
-    """Delete some of these jobs' logs, unless one transaction can delete them all.
-
-    The jobs of a flow are deleted together. If this returns True, the transaction has no room for
-    that, and the caller must try again in another one.
-    """
-    if len(numbers) <= 1:
-        return False
-    large_jobs = sorted(tx.db.run_each("large_jobs", numbers, _MIN_STORED_BYTES))
-    room = MAX_TRANSACTION_BYTES
-    fitting: list[int] = []
-    for number, _, last_line, _ in large_jobs:
-        room -= min(last_line, _MAX_LOG_LINES) * _BYTES_PER_ROW
-        if room < 0:
-            tx.db.run_each("delete_logs", fitting)
-            return True
-        fitting.append(number)
-    return False

@@ -13,6 +13,7 @@ from anvilmq_broker.store.transaction import Transaction
 def uncount(tx: Transaction, queue_id: int, state: int, prune_at: int | None, pinned: int) -> None:
     """Remove a deleted job from the counts."""
     tx.count(queue_id, state, -1)
+    tx.staged.emptied_queues.add(queue_id)
     if pinned:
         count_pinned(tx, [(queue_id, state, None)], -1)
     elif prune_at is not None:

@@ -10,10 +10,9 @@ from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import CLEANUP, Job, log_removal
 from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.domain.state import InterruptCause
+from anvilmq_broker.domain.state import InterruptCause, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.handlers.common import (
-    deletion_sizes,
     letters,
     pins,
     receipts,
@@ -23,15 +22,12 @@ from anvilmq_broker.store.handlers.common import (
     tick_outcomes,
 )
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import letter_rows
+from anvilmq_broker.store.rows import letter_rows, old_failure_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
-def delete_job(tx: Transaction, command: DeleteJob, *, can_repeat: bool = True) -> Applied:
-    """Delete a job and all of its descendants atomically.
-
-    With `can_repeat`, delete only some of their logs if there are too many for one transaction.
-    """
+def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
+    """Delete a job and all of its descendants atomically."""
     target = tx.load(command.ref)
     if target is None:
         missing = DeletedJobs(0)
@@ -43,8 +39,6 @@ def delete_job(tx: Transaction, command: DeleteJob, *, can_repeat: bool = True) 
     deleted = subtrees.load(tx, [target]).jobs
     if (rejection := check(deleted, command.allowed, force=command.force)) is not None:
         return Applied(rejection, [])
-    if can_repeat and deletion_sizes.delete_excess_logs(tx, [job.number for job in deleted]):
-        return Applied(DeletedJobs(0, must_repeat=True), [])
     effects = delete_all(tx, deleted) + protocol.administered("delete", deleted)
     return Applied(DeletedJobs(len(deleted)), effects)
 
@@ -93,7 +87,10 @@ def find_blocked(
 
 
 def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
-    """Delete jobs in any state. The list must include all of their descendants."""
+    """Delete jobs in any state. The list must include all of their descendants.
+
+    Their logs and checkpoints may not fit in one transaction, so pruning passes delete those.
+    """
     if not jobs:
         return []
     changes = saving.ChangeBuffer(tx, jobs)
@@ -113,6 +110,9 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     pins.unpin_graphs(tx, [job.number for job in jobs if job.is_graph_root])
     numbers = [job.number for job in jobs]
     letters.add_before_deletion(tx, numbers)
+    failed = [job.number for job in jobs if job.state is State.FAILED]
+    old_failure_rows.forget(tx.db, tx.staged, failed)
+    tx.db.run_each("discard_records", numbers)
     for row in tx.db.run_each("remove_jobs", numbers):
         pins.uncount(tx, *row)
     return effects

@@ -142,7 +142,9 @@ def delete_empty(tx: Transaction, queue: Queue, limit: int) -> bool:
 def recompute_page(tx: Transaction, task: RecomputeGroups) -> None:
     """Recompute one page of a queue's groups, and leave the rest to a later transaction."""
     refresh(tx)
-    queue = tx.get_or_create_queue(task.queue)
+    queue = tx.find_queue(task.queue)
+    if queue is None:
+        return
     rows = tx.db.run("groups_from", queue.id, task.first_group, _PAGE_SIZE + 1)
     _recompute_pages(tx, queue, rows[:_PAGE_SIZE])
     if len(rows) > _PAGE_SIZE:

@@ -31,6 +31,9 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
     while not shift.is_finished:
         shift = time_shifts.advance(tx.db, shift)
     tx.db.run("clear_time_shift")
+    # The sizes are ordered by finish times, which have just moved.
+    tx.cache.history_sizes.clear()
+    tx.cache.due_histories.clear()
     for queue in tx.all_queues():
         settings.save(tx, queue, throttling.rewind(tx.controls(queue), back_ms))
         gate.recompute_all(tx, queue)

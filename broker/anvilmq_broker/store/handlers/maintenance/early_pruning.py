@@ -1,7 +1,15 @@
-"""Chooses the completed jobs to delete before their default retention ends (rule 1.12).
+"""Deletes history before its retention ends, to make room for new jobs or a backup (rule 1.12).
 
-New jobs take precedence over all of that history. A backup takes precedence only over the part
-that exceeds `retention.SMALL_COUNT` in each queue, and never over the jobs that graphs keep.
+New jobs take precedence over all history that has only the default retention. Each pass takes from
+the first of these that it finds:
+
+1. Completed jobs. A queue that sets only a time keeps its newest `retention.SMALL_COUNT`.
+2. Events, with the results that they keep of deleted jobs.
+3. The completed jobs that graphs keep.
+4. Old failures.
+
+A backup takes precedence only over the completed jobs beyond `retention.SMALL_COUNT` in each queue,
+and never over the jobs that graphs keep.
 """
 
 from __future__ import annotations
@@ -12,36 +20,78 @@ from collections.abc import Mapping
 from operator import itemgetter
 from typing import Final
 
+from anvilmq_broker.domain.messages.maintenance import Pruned
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import pins
-from anvilmq_broker.store.handlers.maintenance import kept_jobs
-from anvilmq_broker.store.handlers.maintenance.kept_jobs import Expiry
+from anvilmq_broker.store.handlers.maintenance import (
+    expired_jobs,
+    expired_rows,
+    kept_jobs,
+    old_failures,
+)
 from anvilmq_broker.store.schema import queue_of
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_FREED_JOBS: Final = 1_000
 MAX_FREED_BYTES: Final = 16 << 20
 """Limits the deletions that one pass makes to free space. It exceeds what a batch normally adds."""
+_MAX_FREED_EVENTS: Final = 3 * MAX_FREED_JOBS
 _MAX_QUEUES_PER_PASS: Final = 50
 _ROW_BYTES: Final = 512
 
 
-def select(tx: Transaction) -> list[Row]:
-    """Return the jobs that one pass should delete to make room for new jobs, or for a backup."""
+def free_space(tx: Transaction) -> Pruned:
+    """Make one pass's worth of room for new jobs, or else for a backup."""
     if wanted := min(tx.db.bytes_to_free(refresh=True), MAX_FREED_BYTES):
-        keys = retention_timers.expendable_keys(tx.cache, tx)
-        oldest = _oldest_jobs(tx, dict.fromkeys(keys, MAX_FREED_JOBS), wanted)
-        return oldest or _expendable_kept_jobs(tx, wanted)
-    if wanted := min(tx.db.take_backup_shortfall(), MAX_FREED_BYTES):
+        outcome = _make_room_for_jobs(tx, wanted)
+    elif wanted := min(tx.db.take_backup_shortfall(), MAX_FREED_BYTES):
         rows = _oldest_jobs(tx, retention_timers.surplus(tx.cache, tx), wanted)
-        over_count = Expiry(is_over_count=True, cutoff_ms=tx.now_ms)
-        in_flows = {
-            number: over_count for number, is_needed, *_, level in rows if level and not is_needed
-        }
-        kept = kept_jobs.keep(tx, in_flows)
-        return [row for row in rows if row[0] not in kept]
-    return []
+        outcome = delete_jobs(tx, kept_jobs.without_kept(tx, rows))
+    else:
+        return Pruned()
+    # Measure again, so that the adds in this batch can use the space.
+    return outcome + Pruned(more=tx.db.bytes_to_free(refresh=True) > 0)
+
+
+def delete_jobs(tx: Transaction, rows: list[Row]) -> Pruned:
+    """Delete completed jobs early."""
+    deleted = expired_jobs.delete_or_pin(tx, rows)
+    return Pruned(more=deleted.leaves_work, early=deleted.job_count)
+
+
+def delete_old_failures(tx: Transaction, wanted: int) -> Pruned:
+    """Delete the oldest failures, until they free `wanted` bytes."""
+    deleted = old_failures.delete_oldest(tx, wanted)
+    return Pruned(more=deleted.leaves_work, old_failures=deleted.job_count)
+
+
+def _make_room_for_jobs(tx: Transaction, wanted: int) -> Pruned:
+    if rows := _oldest_jobs(tx, retention_timers.expendable(tx.cache, tx), wanted):
+        return delete_jobs(tx, rows)
+    if event_count := _delete_oldest_events(tx, wanted):
+        return Pruned(early_events=event_count)
+    if rows := _expendable_kept_jobs(tx, wanted):
+        return delete_jobs(tx, rows)
+    return delete_old_failures(tx, wanted)
+
+
+def _delete_oldest_events(tx: Transaction, wanted: int) -> int:
+    """Delete the start of the event log, and return the number of deleted events."""
+    spared_from_ms = tx.now_ms - retention.RECENT_EVENTS_MS
+    rows: list[Row] = []
+    event_count = 0
+    for first, at_ms, transitions, size in tx.db.run("oldest_event_sizes", MAX_FREED_JOBS):
+        if at_ms >= spared_from_ms or wanted <= 0 or event_count >= _MAX_FREED_EVENTS:
+            break
+        rows.append((first,))
+        event_count += transitions
+        wanted -= size
+    if rows:
+        expired_rows.delete_events(tx, rows)
+        expired_rows.Sweep(tx, MAX_FREED_JOBS).forget_removed_jobs()
+    return event_count
 
 
 def _oldest_jobs(tx: Transaction, limits: Mapping[int, int], wanted: int) -> list[Row]:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
+from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import pins
 from anvilmq_broker.store.transaction import Transaction
 
@@ -71,3 +72,13 @@ def release_expired(tx: Transaction, key: int, limit: int) -> None:
         rows += tx.db.run("kept_for_open_graphs", queue_id, state, cutoff_ms, limit - len(rows))
     if rows:
         pins.unpin(tx, sorted(number for (number,) in rows))
+
+
+def without_kept(tx: Transaction, rows: list[Row]) -> list[Row]:
+    """Pin the jobs that their graphs keep among those chosen for space, and return the others."""
+    over_count = Expiry(is_over_count=True, cutoff_ms=tx.now_ms)
+    in_flows = {
+        number: over_count for number, is_needed, *_, level in rows if level and not is_needed
+    }
+    kept = keep(tx, in_flows)
+    return [row for row in rows if row[0] not in kept]

@@ -1,34 +1,33 @@
 """Deletes expired rows in bounded passes.
 
-Three kinds of expired job are still needed. A pass *pins* them, so that later passes skip them.
-
-- A child is kept until its parent completes or is deleted, because the parent may be retried (rule
-  1.12). The exception is a failed child with the `anvilmq-expendable` header.
-- A job that halts its group is kept until the group is resumed.
-- In a nested run that holds a concurrency slot, each job that has children is kept. The broker
-  follows these parent-child links to find out whether the run still has unfinished jobs.
-
-`kept_jobs` also pins the jobs of graphs and of schedulers' latest runs, but only against the
-default retention.
+A pass selects the jobs whose retention has ended. `kept_jobs` and `old_failures` exempt some of
+them from the default retention, and `expired_jobs` deletes those of the others that nothing needs.
+A parent does not need a failed child that has the `anvilmq-expendable` header.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Trim
-from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import deletion_sizes, letters, pins, removed_jobs, saving
-from anvilmq_broker.store.handlers.maintenance import early_pruning, kept_jobs, tick_retention
+from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.maintenance import (
+    early_pruning,
+    expired_jobs,
+    idle_queues,
+    kept_jobs,
+    large_histories,
+    old_failures,
+)
+from anvilmq_broker.store.handlers.maintenance.expired_rows import Sweep
 from anvilmq_broker.store.handlers.maintenance.kept_jobs import Expiry
 from anvilmq_broker.store.protocol import Applied, Contained, Effect, OverCount
-from anvilmq_broker.store.rows import bookkeeping, job_rows
+from anvilmq_broker.store.retention_timers import RowKind
+from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.schema import counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
@@ -40,106 +39,71 @@ EXPENDABLE_HEADER: Final = "anvilmq-expendable"
 """Lets a child's own retention remove it even though its failure blocks its parent."""
 
 
-def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
-    """Delete up to `limit` expired rows of each kind per command."""
-    results = []
-    for command in group:
-        pruned, effects = _prune_one(tx, command.limit)
-        if command.free_space:
-            early = _delete_or_pin(tx, early_pruning.select(tx))
-            # Measure again, so that the adds in this batch can use the space.
-            is_low = tx.db.bytes_to_free(refresh=True) > 0
-            pruned = replace(
-                pruned, early=early.job_count, more=pruned.more or early.leaves_work or is_low
-            )
-        results.append(Applied(pruned, effects))
-    return results
+def prune(tx: Transaction, command: Prune) -> Applied:
+    """Delete up to `limit` expired rows of each kind, and whatever exceeds a limit in bytes."""
+    limit = command.limit
+    deadlines = retention_timers.row_deadlines(tx.cache, tx.db, tx.limits)
+    due = {kind for kind, at_ms in deadlines.items() if at_ms <= tx.now_ms}
+    examined_queues, effects = idle_queues.prune(tx, limit)
+    expired, released = _prune_jobs(tx, limit, has_own_expiries=RowKind.JOBS in due)
+    sweep = Sweep(tx, limit)
+    sweep.run(due)
+    large_history, has_large_histories = large_histories.select(tx, limit)
+    outcomes = [
+        expired,
+        early_pruning.delete_jobs(tx, large_history),
+        early_pruning.delete_old_failures(tx, old_failures.excess_bytes(tx)),
+    ]
+    # What deleted jobs have left behind goes first, because nobody can miss it.
+    if command.free_space and not sweep.has_leftovers:
+        outcomes.append(early_pruning.free_space(tx))
+    has_more = sweep.more or has_large_histories or examined_queues == limit
+    outcome = Pruned(0, sweep.removed + examined_queues, has_more)
+    return Applied(sum(outcomes, outcome), effects + released)
 
 
 def trim(tx: Transaction, command: Trim) -> Applied:
     """Delete the jobs that exceed retention counts (rule 1.18)."""
     rows = tx.db.run_each("expired_among", command.jobs, tx.now_ms) if command.jobs else []
     limit, effects = len(rows) + MAX_TRIMMED, list[Effect]()
-    for index, (queue, state, kept) in enumerate(command.counts):
-        queue_id = tx.get_or_create_queue(queue).id
-        rows += tx.db.run("beyond_retention_count", queue_id, state, kept, limit - len(rows))
+    for index, (name, state, kept) in enumerate(command.counts):
+        if (queue := tx.find_queue(name)) is None:
+            continue
+        rows += tx.db.run("beyond_retention_count", queue.id, state, kept, limit - len(rows))
         if len(rows) == limit:
             effects.append(OverCount(Trim(command.counts[index:])))
             break
-    for index, (queue, state, kept, scheduler) in enumerate(command.runs):
-        queue_id = tx.get_or_create_queue(queue).id
-        rows += tx.db.run("beyond_run_history", queue_id, state, scheduler, kept, limit - len(rows))
+    for index, (name, state, kept, scheduler) in enumerate(command.runs):
+        if (queue := tx.find_queue(name)) is None:
+            continue
+        rows += tx.db.run("beyond_run_history", queue.id, state, scheduler, kept, limit - len(rows))
         if len(rows) == limit:
             effects.append(OverCount(Trim(runs=command.runs[index:])))
             break
     rows, released = _detach_expendable(tx, sorted(set(rows)))
-    if _delete_or_pin(tx, rows).is_partial:
+    if expired_jobs.delete_or_pin(tx, rows).is_partial:
         effects = [OverCount(command)]
     return Applied(Done(), effects + released)
 
 
-def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
+def _prune_jobs(
+    tx: Transaction, limit: int, *, has_own_expiries: bool
+) -> tuple[Pruned, list[Effect]]:
+    """Delete the jobs whose own retention or whose queue's retention has ended."""
     # Fetch one extra row to find out whether another pass is needed.
-    own = tx.db.run("past_own_retention", tx.now_ms, limit + 1)
+    own = tx.db.run("past_own_retention", tx.now_ms, limit + 1) if has_own_expiries else []
     others, by_default, scanned, more = _past_retention(tx, limit)
     kept = kept_jobs.keep(tx, by_default)
-    others = [(number, *columns) for number, *columns in others if number not in kept]
+    kept |= old_failures.spare(tx, [row for row in others if row[0] not in kept])
+    others = [row for row in others if row[0] not in kept]
     expired, effects = _detach_expendable(tx, own[:limit] + others)
-    deleted = _delete_or_pin(tx, expired)
-    # A pass that only pinned jobs must not count as empty, which would delay the next one.
-    removed = deleted.job_count + len(kept)
-    more |= deleted.leaves_work
+    deleted = expired_jobs.delete_or_pin(tx, expired)
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
-    now, first_kept = tx.now_ms, tx.staged.next_event - tx.limits.max_events
-    more |= len(own) > limit or any(
-        at_ms is not None and at_ms <= now for at_ms in next_due.values()
-    )
-    for find, delete, args in (
-        ("expired_groups", "delete_groups", (now,)),
-        ("expired_receipts", "delete_receipts", (now,)),
-        ("expired_reservations", "delete_reservations", (now,)),
-        ("excess_events", "delete_events", (first_kept,)),
-        ("old_events", "delete_events", (now - retention.EVENTS_MAX_AGE_MS, first_kept)),
-        ("old_removed_jobs", "delete_removed_jobs", (tx.staged.next_event,)),
-        ("expired_removed_results", "delete_removed_results", (now,)),
-        ("old_triggers", "delete_triggers", (now - retention.TRIGGERS_MS,)),
-    ):
-        rows = tx.db.run(find, *args, limit + 1)
-        more |= len(rows) > limit
-        if old := rows[:limit]:
-            tx.db.run_rows(delete, old)
-            removed += len(old)
-            if delete == "delete_events":
-                tx.staged.must_fold |= max(old)[0] >= tx.cache.unfolded.first_event
-    idle = _forget_idle_producers(tx, limit)
-    aged, has_more_history = tick_retention.prune(tx, limit)
-    more |= idle == limit or has_more_history
-    return Pruned(deleted.job_count, removed + idle + aged, more), effects
-
-
-def _forget_idle_producers(tx: Transaction, limit: int) -> int:
-    """Delete the responses of producers that can no longer retry, and return their number."""
-    staged, used_before = tx.staged, tx.now_ms - retention.PRODUCER_IDLE_MS
-    if used_before <= retention_timers.producers_return_by_ms(tx.cache):
-        return 0
-    unfolded = {
-        name: response
-        for name, response in tx.cache.unfolded.producers.items()
-        if name not in staged.producers
-    }
-    if not (
-        any(one.used_at_ms < used_before for one in unfolded.values())
-        or tx.db.run("idle_producers", used_before, 1)
-    ):
-        return 0
-    # The table does not show the latest requests until they have been folded.
-    bookkeeping.put_producers(tx.db, unfolded | staged.responses)
-    staged.must_fold = True
-    if idle := tx.db.run("idle_producers", used_before, limit):
-        tx.db.run_rows("delete_producers", idle)
-        staged.producers |= dict.fromkeys(producer_id for (producer_id,) in idle)
-    return len(idle)
+    is_still_due = any(at_ms is not None and at_ms <= tx.now_ms for at_ms in next_due.values())
+    more = more or deleted.leaves_work or len(own) > limit or is_still_due
+    # A pass that only pinned jobs must not count as empty, which would delay the next one.
+    return Pruned(deleted.job_count, deleted.job_count + len(kept), more), effects
 
 
 def _detach_expendable(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
@@ -169,67 +133,6 @@ def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
         for number, is_needed, *others in rows
     ]
     return rows, changes.write()
-
-
-class _Deleted(NamedTuple):
-    """The outcome of deleting expired jobs.
-
-    Attributes:
-        has_unpinned: Whether the deletion unpinned any of their children.
-        is_partial: Whether some of the jobs did not fit in the transaction.
-    """
-
-    job_count: int
-    has_unpinned: bool
-    is_partial: bool
-
-    @property
-    def leaves_work(self) -> bool:
-        return self.has_unpinned or self.is_partial
-
-
-def _delete_or_pin(tx: Transaction, rows: list[Row]) -> _Deleted:
-    """Delete the expired jobs that nothing needs, and pin the others, as far as they fit."""
-    large_results = removed_jobs.recent_large_results(
-        tx, [number for number, _, _, _, _, is_remembered, _ in rows if is_remembered]
-    )
-    fitting = deletion_sizes.count_fitting(tx, [row[0] for row in rows], large_results)
-    is_partial = fitting < len(rows)
-    rows = rows[:fitting]
-    deleted: list[int] = []
-    needed: list[int] = []
-    # The deleted jobs whose custom IDs or results must be copied, because the event log needs them.
-    remembered: list[int] = []
-    deleted_nodes: list[int] = []  # Only a job in a flow can have children.
-    # Find the parent jobs inside nested runs that hold a concurrency slot. They must be kept too,
-    # but the rows' `is_needed` column does not check for them.
-    in_slots: set[int] = set()
-    if tx.has_run_slots:
-        candidates = [number for number, is_needed, *_ in rows if not is_needed]
-        if candidates:
-            in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", candidates)}
-    for number, is_needed, queue_id, state, prune_at, is_remembered, level in rows:
-        if is_needed or number in in_slots:
-            needed.append(number)
-        else:
-            deleted.append(number)
-            if is_remembered:
-                remembered.append(number)
-            if level:
-                deleted_nodes.append(number)
-            pins.uncount(tx, queue_id, state, prune_at, pinned=0)
-    if needed:
-        pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
-    if not deleted:
-        return _Deleted(0, has_unpinned=False, is_partial=is_partial)
-    unpinned = pins.unpin_children(tx, deleted_nodes)
-    unpinned |= pins.unpin_graphs(tx, deleted_nodes)
-    removed_jobs.remember(tx, remembered)
-    if large_results:
-        removed_jobs.remember_large_results(tx, sorted(large_results.keys() & deleted))
-    letters.add_before_deletion(tx, deleted)
-    tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
-    return _Deleted(len(deleted), unpinned, is_partial)
 
 
 class _Expired(NamedTuple):
@@ -267,6 +170,7 @@ def _of_state(tx: Transaction, key: int, limit: int) -> tuple[list[Row], dict[in
     removes.
     """
     kept_jobs.release_expired(tx, key, limit)
+    old_failures.release(tx, key, limit)
     queue_id, state, rules = queue_of(key), counter_of(key), tx.rules(key)
     cutoff_ms = tx.now_ms - rules.age_ms(state)
     old = tx.db.run("finished_before", queue_id, state, cutoff_ms, limit)

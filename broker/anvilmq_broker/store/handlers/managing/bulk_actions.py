@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.admin import (
     BulkResult,
 )
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import deletion_sizes, removals, reservations, subtrees
+from anvilmq_broker.store.handlers.common import removals, reservations, subtrees
 from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.managing import (
@@ -36,9 +36,14 @@ from anvilmq_broker.store.protocol import (
     flows_of,
 )
 from anvilmq_broker.store.queries import job_scans, queue_queries
+from anvilmq_broker.store.rows import old_failure_rows
 from anvilmq_broker.store.transaction import Transaction
 
 _QUEUE_ACTIONS: Final = frozenset({BulkAction.DRAIN, BulkAction.CLEAN, BulkAction.OBLITERATE})
+_OLD_FAILURE: Final = Rejection(
+    "OLD_FAILURE",
+    "it failed more than seven days ago; to run it again, name it by its ID or include old failures",
+)
 
 
 def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
@@ -57,19 +62,38 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
         if command.action in (BulkAction.RETRY, BulkAction.REDRIVE):
             # These actions check `dry_run` themselves and change nothing. Unlike `_count`, they
             # also report the jobs that they would skip.
-            return _ACTIONS[command.action](tx, command, selection)
+            return _act(tx, command, selection)
         return _count(command, selection)
     if command.action is BulkAction.OBLITERATE:
         return _with_flows(obliteration.run_batch(tx, command))
     selection = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS))
     if not selection.matches:
         return Applied(BulkResult(next=selection.next), [])
-    applied = _ACTIONS[command.action](tx, command, selection)
+    applied = _act(tx, command, selection)
     if tx.staged.ended_deduplicated:
         # Free the deduplication IDs of ended jobs now, because a retry later in this transaction
         # may need them.
         applied.effects.extend(reservations.release_ended(tx))
     return _with_flows(applied)
+
+
+def _act(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    """Apply the action. Unless it is asked to, an action that runs jobs skips old failures."""
+    act = _ACTIONS[command.action]
+    if command.include_old or command.action not in (BulkAction.RETRY, BulkAction.REDRIVE):
+        return act(tx, command, selection)
+    old = old_failure_rows.among(tx.db, tx.staged, [job.number for job in selection.matches])
+    recent = [job for job in selection.matches if job.number not in old]
+    result, effects = act(tx, command, selection._replace(matches=recent))
+    if not isinstance(result, BulkResult):
+        return Applied(result, effects)
+    # The batch can end early, and the next one counts the jobs after its cursor.
+    passed = sum(result.next is None or number <= result.next.after for number in old)
+    if passed:
+        reasons = {_OLD_FAILURE.reason: _OLD_FAILURE.message} | result.skip_reasons
+        skipped = result.skipped + passed
+        result = replace(result, skipped=skipped, skip_reasons=reasons, old_failures=passed)
+    return Applied(result, effects)
 
 
 def _with_flows(applied: Applied) -> Applied:
@@ -172,8 +196,6 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
         needed | blocked,
     )
     jobs = trees.without(blocked)
-    if deletion_sizes.delete_excess_logs(tx, [job.number for job in jobs]):
-        return Applied(BulkResult(next=selection.start), [])
     effects: list[Effect] = []
     removed: list[Job] = []
     while jobs:

@@ -18,7 +18,7 @@ from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import RunIf, StepKind
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.handlers.managing.graph_index import Changes, GraphIndex, reachable
-from anvilmq_broker.store.rows import graph_rows
+from anvilmq_broker.store.rows import graph_rows, old_failure_rows
 from anvilmq_common.workspaces import DEFAULT_KEEP_FAILED_S, WorkspaceUse, parse_use
 
 
@@ -76,6 +76,7 @@ class _Workspace:
     ) -> None:
         self._graph = graph
         self._owner = graph.jobs[owner]
+        self._is_old_failure = bool(old_failure_rows.among(graph.tx.db, graph.tx.staged, [owner]))
         self._uses = uses
         self._keep_s = uses[owner].keep_failed_s if owner in uses else None
         self._handlers = {
@@ -96,7 +97,9 @@ class _Workspace:
 
     @property
     def is_awaiting_expiry(self) -> bool:
-        return self._owner.state > State.COMPLETED and self._graph.tx.now_ms < self.expires_ms
+        if self._owner.state <= State.COMPLETED or self._is_old_failure:
+            return False
+        return self._graph.tx.now_ms < self.expires_ms
 
     def is_needed(self, changes: Changes) -> bool:
         """Return whether the retry may read files that it does not write again."""
@@ -116,6 +119,8 @@ class _Workspace:
             remedy += f", or {rejections.advise_retry_from(self._graph.path_text(step))}"
         if has_completed:
             loss = "was deleted when its run succeeded"
+        elif self._is_old_failure and self._graph.tx.now_ms < self.expires_ms:
+            loss = "was deleted when its run became an old failure"
         elif self._keep_s is not None:
             loss = f"was kept for only {self._keep_s} seconds after its run ended"
         else:

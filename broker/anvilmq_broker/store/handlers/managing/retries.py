@@ -42,7 +42,7 @@ from anvilmq_broker.store.handlers.managing import (
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.protocol import Applied, Effect, administered
-from anvilmq_broker.store.rows import graph_rows, letter_rows, template_uses
+from anvilmq_broker.store.rows import graph_rows, letter_rows, old_failure_rows, template_uses
 from anvilmq_broker.store.transaction import Transaction
 
 _MAX_OTHER_FAILED: Final = 100
@@ -176,10 +176,14 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
         tx.db.run_each("delete_graph_steps", restarted_graphs)
         if tx.has_run_slots:
             slots.release(tx, restarted_graphs)
-    for job in reset.jobs:
-        if job.durable and (job.is_jobless or job.number in reset.restarted):
-            # A jobless node stores its signals as checkpoints.
-            tx.db.run("delete_checkpoints", job.number)
+    # A jobless node stores its signals as checkpoints.
+    starting_afresh = [
+        job.number
+        for job in reset.jobs
+        if job.durable and (job.is_jobless or job.number in reset.restarted)
+    ]
+    if starting_afresh:
+        tx.db.run_each("delete_checkpoints", starting_afresh)
     if jobless := [job.number for job in reset.jobs if job.is_jobless]:
         tx.db.run_each("clear_decisions", jobless)
     return effects
@@ -221,6 +225,7 @@ def _requeue(
     called = failures.reset(tx, jobs)
     # A finished job may be pinned, which exempts it from retention. An unfinished job needs no pin.
     pins.unpin(tx, sorted(job.number for job in jobs))
+    old_failure_rows.forget(tx.db, tx.staged, [job.number for job in jobs])
     letter_rows.mark_retried(tx.db, [job.number for job in jobs])
     changes = saving.ChangeBuffer(tx, jobs)
     pending = _wait_for_children(tx, jobs, called, changes)

@@ -1,0 +1,22 @@
+-- The deleted jobs whose logs and checkpoints have yet to be deleted. A flow can have more of those than fit in one
+-- transaction, so they lose their foreign keys. That changes no stored row, so it needs no copy of the tables:
+-- https://www.sqlite.org/lang_altertable.html#making_other_kinds_of_table_schema_changes
+CREATE TABLE discarded_jobs (job_id INTEGER NOT NULL PRIMARY KEY) STRICT;
+-- next
+PRAGMA writable_schema = ON;
+-- next
+UPDATE sqlite_master SET sql = replace(sql, ' REFERENCES jobs (id) ON DELETE CASCADE', '')
+WHERE type = 'table' AND name IN ('job_logs', 'checkpoints');
+-- next
+PRAGMA writable_schema = RESET;
+-- next
+-- Earlier versions kept the row of every obliterated queue.
+DELETE FROM queues WHERE obliterated = 1
+AND NOT EXISTS (SELECT 1 FROM jobs WHERE queue_id = queues.id)
+AND NOT EXISTS (SELECT 1 FROM receipts WHERE queue_id = queues.id)
+AND NOT EXISTS (SELECT 1 FROM dedup WHERE queue_id = queues.id)
+AND NOT EXISTS (SELECT 1 FROM groups WHERE queue_id = queues.id);
+-- next
+DELETE FROM counts WHERE NOT EXISTS (SELECT 1 FROM queues WHERE queues.id = counts.id / 16);
+-- next
+DELETE FROM group_counts WHERE NOT EXISTS (SELECT 1 FROM queues WHERE queues.id = group_counts.id / 16);

@@ -1,0 +1,123 @@
+"""Deletes the expired rows that are not jobs, and what deleted jobs have left behind."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store import retention_timers
+from anvilmq_broker.store.db.protocol import Row, Scalar
+from anvilmq_broker.store.handlers.common import deletion_sizes
+from anvilmq_broker.store.handlers.maintenance import expired_jobs, tick_retention
+from anvilmq_broker.store.retention_timers import RowKind
+from anvilmq_broker.store.rows import bookkeeping
+from anvilmq_broker.store.transaction import Transaction
+
+_OWNED_BY_QUEUES: Final = (
+    (RowKind.GROUPS, "expired_groups", "delete_groups"),
+    (RowKind.RECEIPTS, "expired_receipts", "delete_receipts"),
+    (RowKind.RESERVATIONS, "expired_reservations", "delete_reservations"),
+)
+"""Each kind with the statements that find and delete its rows, whose keys start with a queue ID."""
+
+
+class Sweep:
+    """One pass, which deletes up to `limit` rows of each kind.
+
+    Attributes:
+        removed: The number of rows that it has deleted.
+        more: Whether it has left rows for another pass.
+        has_leftovers: Whether some of those belong to jobs that have been deleted.
+    """
+
+    def __init__(self, tx: Transaction, limit: int) -> None:
+        self._tx = tx
+        self._limit = limit
+        self.removed = 0
+        self.more = False
+        self.has_leftovers = False
+
+    def run(self, due: set[RowKind]) -> None:
+        """Delete the rows of these kinds. Skipping the others saves a round trip for each."""
+        tx = self._tx
+        for kind, find, delete in _OWNED_BY_QUEUES:
+            if kind in due:
+                rows = self._delete(find, delete, tx.now_ms)
+                tx.staged.emptied_queues.update(queue_id for queue_id, *_ in rows)
+        if RowKind.EVENTS in due:
+            first_kept = tx.staged.next_event - tx.limits.max_events
+            older_than_ms = tx.now_ms - retention.EVENTS_MAX_AGE_MS
+            delete_events(tx, self._find("excess_events", first_kept))
+            delete_events(tx, self._find("old_events", older_than_ms, first_kept))
+        if RowKind.EVENTS in due or RowKind.REMOVED_JOBS in due:
+            self.forget_removed_jobs()
+        if RowKind.REMOVED_RESULTS in due:
+            self._delete("expired_removed_results", "delete_removed_results", tx.now_ms)
+        if RowKind.TRIGGERS in due:
+            self._delete("old_triggers", "delete_triggers", tx.now_ms - retention.TRIGGERS_MS)
+        if RowKind.DISCARDED_JOBS in due:
+            self._delete_discarded_records()
+        if RowKind.PRODUCERS in due:
+            self._forget_idle_producers()
+        if RowKind.TICKS in due:
+            aged, has_more_history = tick_retention.prune(tx, self._limit)
+            self.removed += aged
+            self.more |= has_more_history
+
+    def forget_removed_jobs(self) -> None:
+        """Delete what was kept of deleted jobs for events that are now gone too."""
+        rows = self._delete("old_removed_jobs", "delete_removed_jobs", self._tx.staged.next_event)
+        self.has_leftovers |= len(rows) == self._limit
+
+    def _find(self, statement: str, *args: Scalar) -> list[Row]:
+        """Return the rows to delete. One extra row shows whether another pass is needed."""
+        rows = self._tx.db.run(statement, *args, self._limit + 1)
+        self.more |= len(rows) > self._limit
+        rows = rows[: self._limit]
+        self.removed += len(rows)
+        return rows
+
+    def _delete(self, find: str, delete: str, *args: Scalar) -> list[Row]:
+        rows = self._find(find, *args)
+        if rows:
+            self._tx.db.run_rows(delete, rows)
+        return rows
+
+    def _delete_discarded_records(self) -> None:
+        tx = self._tx
+        numbers = [number for (number,) in tx.db.run("first_discarded_jobs", self._limit + 1)]
+        fitting = numbers[: deletion_sizes.count_fitting(tx, numbers[: self._limit], {})]
+        if fitting:
+            expired_jobs.delete_records(tx, fitting)
+            tx.db.run_each("delete_discarded_jobs", fitting)
+        self.removed += len(fitting)
+        if len(fitting) < len(numbers):
+            self.more = True
+            self.has_leftovers = True
+
+    def _forget_idle_producers(self) -> None:
+        """Delete the responses of producers that can no longer retry."""
+        tx = self._tx
+        staged = tx.staged
+        used_before = tx.now_ms - retention.PRODUCER_IDLE_MS
+        if used_before <= retention_timers.producers_return_by_ms(tx.cache):
+            return
+        unfolded = {
+            name: response
+            for name, response in tx.cache.unfolded.producers.items()
+            if name not in staged.producers
+        }
+        # The table does not show the latest requests until they have been folded.
+        bookkeeping.put_producers(tx.db, unfolded | staged.responses)
+        staged.must_fold = True
+        idle = self._delete("idle_producers", "delete_producers", used_before)
+        staged.producers |= dict.fromkeys(producer_id for (producer_id,) in idle)
+
+
+def delete_events(tx: Transaction, rows: list[Row]) -> None:
+    """Delete rows of the event log, each given by the number of its first event."""
+    if rows:
+        tx.db.run_rows("delete_events", rows)
+        (last,) = max(rows)
+        # The row may hold bookkeeping that is stored nowhere else.
+        tx.staged.must_fold |= last >= tx.cache.unfolded.first_event

@@ -1,0 +1,48 @@
+"""Applies the limit in bytes to each queue's completed jobs. See `store/history_sizes.py`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.store import retention_timers
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.handlers.maintenance import kept_jobs
+from anvilmq_broker.store.history_sizes import HistorySize
+from anvilmq_broker.store.schema import queue_of
+from anvilmq_broker.store.transaction import Transaction
+
+_MAX_QUEUES_PER_PASS: Final = 5
+
+
+def select(tx: Transaction, limit: int) -> tuple[list[Row], bool]:
+    """Return up to `limit` jobs that exceed the limit, and whether another pass has work to do."""
+    due = list(tx.cache.due_histories)
+    rows: list[Row] = []
+    for key in due[:_MAX_QUEUES_PER_PASS]:
+        history = tx.cache.history_sizes[key]
+        is_measured = _measure(tx, key, history, limit)
+        expendable = retention_timers.expendable_count(tx, key)
+        expired = _expired(tx, key, history, min(expendable, limit))
+        rows += expired[: limit - len(rows)]
+        # The queue goes to the end of the line until a pass finds nothing left, so neither a
+        # rollback nor a partial deletion can leave jobs behind.
+        del tx.cache.due_histories[key]
+        if expired or not is_measured:
+            tx.cache.due_histories[key] = None
+    return kept_jobs.without_kept(tx, rows), bool(tx.cache.due_histories)
+
+
+def _measure(tx: Transaction, key: int, history: HistorySize, limit: int) -> bool:
+    """Measure the next jobs, and return whether they were the last."""
+    # More jobs can finish in the current millisecond, and have lower numbers than these.
+    rows = tx.db.run("completed_sizes_after", queue_of(key), *history.measured, tx.now_ms, limit)
+    for finished_ms, number, size in rows:
+        history.add((finished_ms, number), size)
+    history.unmeasured_jobs = 0
+    return len(rows) < limit
+
+
+def _expired(tx: Transaction, key: int, history: HistorySize, limit: int) -> list[Row]:
+    if not limit or history.expired == (0, 0):
+        return []
+    return tx.db.run("completed_up_to", queue_of(key), *history.expired, limit)

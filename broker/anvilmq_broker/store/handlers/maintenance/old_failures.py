@@ -1,0 +1,92 @@
+"""Keeps failed jobs past the default retention, because their work has not been done (rule 1.12).
+
+A pass pins such an *old failure* when it would otherwise delete it, and lists it with its size. The
+job's descendants need no entry, because a parent that has not completed keeps them. The size is
+measured once, so the total changes only when an entry is added or removed. If the total exceeds its
+limit, the oldest entries are deleted and counted.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import retention_timers, schema
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.handlers.common import deletion_sizes, pins
+from anvilmq_broker.store.handlers.maintenance import expired_jobs
+from anvilmq_broker.store.handlers.maintenance.expired_jobs import Deleted
+from anvilmq_broker.store.rows import old_failure_rows
+from anvilmq_broker.store.transaction import Transaction
+
+_ROW_BYTES: Final = 1 << 10
+"""The estimate for a job's own row, with its index entries."""
+_MAX_FLOWS_PER_PASS: Final = 10
+"""Measuring a job that has children reads all of its descendants."""
+_MAX_DELETED_PER_PASS: Final = 1_000
+
+
+def spare(tx: Transaction, rows: list[Row]) -> set[int]:
+    """Return the numbers of the expired jobs that are kept as old failures.
+
+    Those that do not fit in this pass stay unpinned, so that the next pass reads them again.
+    """
+    failed = [
+        number
+        for number, is_needed, queue_id, state, *_ in rows
+        if state == State.FAILED
+        and not is_needed
+        and tx.rules(schema.count_key(queue_id, state)).keeps_old_failures
+    ]
+    if not failed:
+        return set()
+    keepable = sorted(tx.db.run_each("keepable_failures", failed))
+    parents = [number for number, has_children in keepable if has_children]
+    others = [number for number, has_children in keepable if not has_children]
+    fitting = others[: deletion_sizes.count_fitting(tx, others, {})]
+    if kept := fitting + parents[:_MAX_FLOWS_PER_PASS]:
+        # A job is listed already if something else, such as its parent's removal, unpinned it.
+        old_failure_rows.forget(tx.db, tx.staged, kept)
+        sizes = tx.db.run_each("insert_old_failures", kept, _ROW_BYTES)
+        tx.staged.old_failure_bytes += sum(size for (size,) in sizes)
+        pins.count_pinned(tx, tx.db.run_each("pin_children", kept), 1)
+    return {*parents, *others}
+
+
+def release(tx: Transaction, key: int, limit: int) -> None:
+    """Hand up to `limit` old failures back to their queue, if it now has its own retention."""
+    if rows := retention_timers.unwanted_old_failures(tx.db, tx, key, limit):
+        _unlist(tx, [number for (number,) in rows])
+
+
+def excess_bytes(tx: Transaction) -> int:
+    """Return by how much the old failures exceed their limit."""
+    if not tx.staged.old_failure_bytes:
+        return 0
+    sizes = tx.db.sizes()
+    limit = retention.max_old_failure_bytes(sizes.capacity if sizes else None)
+    return max(0, tx.staged.old_failure_bytes - limit)
+
+
+def delete_oldest(tx: Transaction, wanted_bytes: int) -> Deleted:
+    """Delete the oldest failures until they free this much space, and record their number."""
+    if not wanted_bytes or not tx.staged.old_failure_bytes:
+        return Deleted()
+    oldest: list[int] = []
+    for number, size in tx.db.run("oldest_failures", _MAX_DELETED_PER_PASS):
+        if wanted_bytes <= 0:
+            break
+        wanted_bytes -= size
+        oldest.append(number)
+    fitting = oldest[: deletion_sizes.count_fitting(tx, oldest, {})]
+    _unlist(tx, fitting)
+    deleted = expired_jobs.delete_or_pin(tx, sorted(tx.db.run_each("pruning_rows", fitting)))
+    if deleted.job_count:
+        old_failure_rows.count_deleted(tx.db, deleted.job_count, tx.now_ms)
+    return deleted._replace(is_partial=wanted_bytes > 0 or len(fitting) < len(oldest))
+
+
+def _unlist(tx: Transaction, numbers: list[int]) -> None:
+    old_failure_rows.forget(tx.db, tx.staged, numbers)
+    pins.unpin(tx, sorted(numbers))

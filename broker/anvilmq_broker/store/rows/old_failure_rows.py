@@ -1,0 +1,39 @@
+"""Reads and changes the list of old failures, and the record of those that were deleted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from anvilmq_broker.domain.queues.retention import DeletedFailures
+from anvilmq_broker.store.cache import Cache, Staged
+from anvilmq_broker.store.db.protocol import Database
+
+
+def among(db: Database, state: Cache | Staged, numbers: Iterable[int]) -> set[int]:
+    """Return those of these jobs that are old failures, or are kept only as part of one."""
+    if not state.old_failure_bytes:
+        return set()
+    wanted = sorted(set(numbers))
+    if not wanted:
+        return set()
+    return {number for (number,) in db.run_each("old_failures_among", wanted)}
+
+
+def forget(db: Database, staged: Staged, numbers: list[int]) -> None:
+    """Take jobs off the list. Call this whenever a failed job is retried or deleted."""
+    if numbers and staged.old_failure_bytes:
+        sizes = db.run_each("delete_old_failures", numbers)
+        staged.old_failure_bytes -= sum(size for (size,) in sizes)
+
+
+def load_deleted(db: Database) -> DeletedFailures:
+    stored = db.scalar("get_deleted_failures") or "{}"
+    return msgspec.json.decode(stored, type=DeletedFailures)
+
+
+def count_deleted(db: Database, count: int, now_ms: int) -> None:
+    """Add to the number of old failures that were deleted for space."""
+    record = load_deleted(db).plus(count, now_ms)
+    db.run("set_deleted_failures", msgspec.json.encode(record).decode())

@@ -1,0 +1,1 @@
+"""Random workloads that fill a small volume."""

@@ -1,0 +1,31 @@
+"""A retry by filter leaves out old failures, and says how to include them."""
+
+import pytest
+
+from tests.support.rules import rule
+
+pytestmark = rule("1.12")
+
+DAY_S = 86_400
+
+
+@pytest.mark.parametrize("output", ["", "-o name"])
+def test_retry_by_filter_skips_and_counts_old_failures_unless_they_are_included(
+    shell, broker, output
+):
+    old = broker.add_failed()
+    broker.advance(8 * DAY_S)
+    recent = broker.add_failed()
+    result = shell.run(f"job retry --queue mail --yes {output}")
+    assert (result.code, result.out.strip()) == (4, recent if output else "1 retried, 1 skipped")
+    assert "skipping 1 job that failed more than seven days ago; add --include-old" in result.err
+    result = shell.run(f"job retry --queue mail --yes --include-old {output}")
+    assert (result.code, result.out.strip()) == (0, old if output else "1 retried")
+
+
+def test_old_failure_is_listed_and_retried_by_its_id(shell, broker):
+    old = broker.add_failed()
+    broker.advance(30 * DAY_S)
+    assert shell.run("job list --state failed -o name").out.split() == [old]
+    assert "no such image" in shell.run("job errors").out
+    assert shell.run(f"job retry {old}").code == 0
