@@ -23,6 +23,7 @@ _BENCHMARKS = [
     "workflows",
     "bulk_retry",
     "retention",
+    "remote_retention",
     "long_calls",
     "many_queues",
     "many_templates",
