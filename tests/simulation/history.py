@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.graphs import DEFAULT_CLEANUP_TIMEOUT_MS
 from anvilmq_broker.domain.queues.retention import HISTORY_MS
 from anvilmq_broker.domain.state import State, WaitReason
+from anvilmq_broker.engine.pruner import EMPTY_PASS_DELAY_MS
 from anvilmq_broker.store.schema import GRAPH_SHIFT
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest
@@ -346,10 +347,10 @@ async def finish(world):
     world.clock.advance(40 * DAY_MS)
     await world.advance(20_000)
     # Old failures have no time limit, unless their queues set one.
-    for queue in QUEUES:
+    for (queue,) in world.select("SELECT name FROM queues"):
         config = {"defaults": {"retain_failed_ms": 7 * DAY_MS}}
         await world.call("UpdateQueue", queue=queue, config=config)
-    await world.advance(20_000)
+    await world.advance(EMPTY_PASS_DELAY_MS + 20_000)
     # Nor has a scheduler's history.
     for number, created_ms in world.select(
         f"SELECT id, created_ms FROM jobs WHERE id = flow_id AND retain_completed_ms = {HISTORY_MS}"

@@ -5,14 +5,18 @@ from html import unescape
 
 import pytest
 
+from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as worker_api
 from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest
 from anvilmq_proto.v1.queue_service_pb2 import UpdateQueueRequest
 from anvilmq_proto.v1.system_service_pb2 import ResumeBrokerRequest
 from tests.support import restores
+from tests.support.clock import FakeClock
 from tests.support.dashboard_site import running_site, text_of
 from tests.support.durable import COMPENSATED_STEPS
+from tests.support.rng import SeededRandom
 from tests.unit.dashboard.forms import confirm, post, settle
 
 
@@ -156,16 +160,19 @@ async def test_bulk_action_skips_and_names_a_compensated_job_and_offers_to_inclu
     assert (await site.queue("orders")).counts == types.JobCounts(waiting=2)
 
 
-async def test_bulk_retry_counts_old_failures_and_offers_to_include_them(site):
-    await site.add("orders")
-    await settle(site, *await site.claim("orders", 1), "FAIL", non_retryable=True)
-    await site.transport.advance(8 * 86_400)
-    await site.sign_in()
-    prompt = await post(site, "/bulk/job/retry?queue=orders&state=failed")
-    assert "The skipped jobs include 1 old failure." in text_of(prompt)
-    override = unescape(re.findall(r'action="([^"]+)" data-action', prompt.text)[-1])
-    await confirm(site, await post(site, override))
-    assert (await site.queue("orders")).counts == types.JobCounts(waiting=1)
+async def test_bulk_retry_counts_old_failures_and_offers_to_include_them():
+    clock = FakeClock()
+    engine = InprocEngine(MemoryStore(rng=SeededRandom()), clock, held=True)
+    async with running_site(engine=engine, clock=clock) as site:
+        await site.add("orders")
+        await settle(site, *await site.claim("orders", 1), "FAIL", non_retryable=True)
+        await engine.advance(8 * 86_400_000)
+        await site.sign_in()
+        prompt = await post(site, "/bulk/job/retry?queue=orders&state=failed")
+        assert "The skipped jobs include 1 old failure." in text_of(prompt)
+        override = unescape(re.findall(r'action="([^"]+)" data-action', prompt.text)[-1])
+        await confirm(site, await post(site, override))
+        assert (await site.queue("orders")).counts == types.JobCounts(waiting=1)
 
 
 async def test_restores_hold_is_shown_until_the_broker_resumes(monkeypatch):

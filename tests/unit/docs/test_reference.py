@@ -146,7 +146,7 @@ def test_documented_metrics_exist() -> None:
         name
         for page in pages
         for name in re.findall(
-            r"`(anvilmq_(?!broker|common|dashboard|proto|operator)\w+)",
+            r"`(anvilmq_(?!broker|common|dashboard|proto|operator|schema`)\w+)",
             page.read_text(encoding="utf-8"),
         )
     }

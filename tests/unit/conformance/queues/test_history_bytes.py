@@ -57,6 +57,12 @@ def test_small_jobs_and_other_queues_are_kept(store):
     assert store.exists(quiet)
 
 
+def test_pass_that_only_measures_is_not_empty_and_so_does_not_delay_retention(store):
+    store.add(*[bundles.new_job()] * 20)
+    store.settle(*map(bundles.complete, store.claim(20)))
+    assert store.prune().rows == 1
+
+
 def test_limit_still_applies_after_a_restart(store):
     complete_300(store)
     store.reopen()

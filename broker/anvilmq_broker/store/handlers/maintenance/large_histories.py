@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
+from anvilmq_broker.domain.messages.maintenance import Pruned
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.maintenance import kept_jobs
+from anvilmq_broker.store.handlers.maintenance import early_pruning, kept_jobs
 from anvilmq_broker.store.history_sizes import HistorySize
 from anvilmq_broker.store.schema import queue_of
 from anvilmq_broker.store.transaction import Transaction
@@ -14,11 +16,11 @@ from anvilmq_broker.store.transaction import Transaction
 _MAX_QUEUES_PER_PASS: Final = 5
 
 
-def select(tx: Transaction, limit: int) -> tuple[list[Row], bool]:
-    """Return up to `limit` jobs that exceed the limit, and whether another pass has work to do."""
-    due = list(tx.cache.due_histories)
+def prune(tx: Transaction, limit: int) -> Pruned:
+    """Measure the queues that are due, and delete up to `limit` jobs that exceed the limit."""
+    due = list(islice(tx.cache.due_histories, _MAX_QUEUES_PER_PASS))
     rows: list[Row] = []
-    for key in due[:_MAX_QUEUES_PER_PASS]:
+    for key in due:
         history = tx.cache.history_sizes[key]
         is_measured = _measure(tx, key, history, limit)
         expendable = retention_timers.expendable_count(tx, key)
@@ -29,7 +31,9 @@ def select(tx: Transaction, limit: int) -> tuple[list[Row], bool]:
         del tx.cache.due_histories[key]
         if expired or not is_measured:
             tx.cache.due_histories[key] = None
-    return kept_jobs.without_kept(tx, rows), bool(tx.cache.due_histories)
+    # A pass that only measured must not count as empty, which would delay the next one.
+    measured = Pruned(rows=len(due), more=bool(tx.cache.due_histories))
+    return measured + early_pruning.delete_jobs(tx, kept_jobs.without_kept(tx, rows))
 
 
 def _measure(tx: Transaction, key: int, history: HistorySize, limit: int) -> bool:

@@ -48,18 +48,15 @@ def prune(tx: Transaction, command: Prune) -> Applied:
     expired, released = _prune_jobs(tx, limit, has_own_expiries=RowKind.JOBS in due)
     sweep = Sweep(tx, limit)
     sweep.run(due)
-    large_history, has_large_histories = large_histories.select(tx, limit)
-    outcomes = [
-        expired,
-        early_pruning.delete_jobs(tx, large_history),
-        early_pruning.delete_old_failures(tx, old_failures.excess_bytes(tx)),
-    ]
+    outcome = expired + Pruned(
+        rows=sweep.removed + examined_queues, more=sweep.more or examined_queues == limit
+    )
+    outcome += large_histories.prune(tx, limit)
+    outcome += early_pruning.delete_old_failures(tx, old_failures.excess_bytes(tx))
     # What deleted jobs have left behind goes first, because nobody can miss it.
     if command.free_space and not sweep.has_leftovers:
-        outcomes.append(early_pruning.free_space(tx))
-    has_more = sweep.more or has_large_histories or examined_queues == limit
-    outcome = Pruned(0, sweep.removed + examined_queues, has_more)
-    return Applied(sum(outcomes, outcome), effects + released)
+        outcome += early_pruning.free_space(tx)
+    return Applied(outcome, effects + released)
 
 
 def trim(tx: Transaction, command: Trim) -> Applied:
