@@ -3,6 +3,7 @@ waits.
 """
 
 import asyncio
+import inspect
 import uuid
 
 from anvilmq import Anvil, Job, fixed
@@ -22,8 +23,8 @@ def define(url, effects, *, upgraded=False):
         return f"label-{order}"
 
     # This handler reads an attribute that is not saved, so it needs the changelog's strict=False.
-    # That was the default in earlier releases, and version 0.2 lacks the option.
-    options = {"strict": False} if upgraded else {}
+    # That was the default before version 0.11, and version 0.2 lacks the option.
+    options = {"strict": False} if "strict" in inspect.signature(Anvil.job).parameters else {}
 
     @app.job(queue="q", backoff=fixed("1h"), no_retry_on=(DeclinedError,), **options)
     async def fulfil(job: Job, order: str) -> list:

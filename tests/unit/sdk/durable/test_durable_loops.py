@@ -322,3 +322,4 @@ async def test_too_many_calls_name_the_alternative(shop):
     async with shop.started(ingest) as handle:
         with pytest.raises(errors.JobFailed, match="Call one job for each batch of items"):
             await handle.result()
+        assert sum((await shop.app.queue("pages").info()).counts.values()) == 999
