@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from anvilmq import _codec, errors
+from anvilmq._codec import checked
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import Reply
@@ -106,7 +107,7 @@ def approving(value: object) -> pb.DecideApprovalRequest:
 
     Later steps refer to its value, so it is always plain JSON.
     """
-    data, content_type = _codec.encode(value)
+    data, content_type = checked.encode_untyped(value)
     if content_type != _codec.JSON:
         raise errors.PayloadInvalid(
             "$", "the value of an approval must be JSON; encode the bytes as a string"

@@ -28,6 +28,7 @@ from typing import Any, Final, Literal, TypedDict, Unpack
 import msgspec
 
 from anvilmq import _codec, durations, options
+from anvilmq._codec import checked
 from anvilmq._jobs import references
 from anvilmq._jobs.flow_templates import Concurrency as Concurrency  # noqa: PLC0414
 from anvilmq._jobs.references import Bound as Bound  # noqa: PLC0414
@@ -132,7 +133,7 @@ class Template:
     def _put(self, node: types_pb2.FlowNode, specs: Sequence[Spec[Any]]) -> None:
         node.template.name, node.template.parameters_json = (
             self.name,
-            _codec.encode(self.params)[0].decode(),
+            checked.encode_untyped(self.params)[0].decode(),
         )
 
 
@@ -383,7 +384,7 @@ def _to_condition(when: object) -> types_pb2.StepCondition:
     message = types_pb2.StepCondition(value_json=references.encode(when.value)[0].decode())
     if isinstance(when, Condition):
         values = message.not_in_json if when.negated else message.in_json
-        values.extend(_codec.encode(option)[0].decode() for option in when.options)
+        values.extend(checked.encode_untyped(option)[0].decode() for option in when.options)
     elif when.is_upper:
         message.less_than_json = references.encode(when.limit)[0].decode()
     else:

@@ -125,12 +125,7 @@ class CheckedEncoder:
             _warn_once(self._role, self._job_name, changes[0].message)
 
     def _reject_loss(self, change: Difference, data: bytes) -> None:
-        # NaN and infinity are normally encoded as null. If there is no null, a custom serializer
-        # has preserved them.
-        if change.kind is Kind.KEY_COLLISION or (
-            change.kind is Kind.NOT_FINITE and b"null" in data
-        ):
-            raise errors.PayloadInvalid(change.path, change.message)
+        _reject_unrepresentable(change, data)
         if change.kind is Kind.CLASS and change.is_declared:
             remedy = "Add a Literal field that distinguishes the members of the union"
         elif self._role == "result":
@@ -145,6 +140,27 @@ class CheckedEncoder:
         else:
             return
         raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
+
+
+def encode_untyped(value: object) -> tuple[bytes, str]:
+    """Like `_codec.encode`, but reject a value that JSON cannot represent."""
+    data, content_type = _codec.encode(value)
+    if content_type == _codec.JSON:
+        check_untyped(value, data)
+    return data, content_type
+
+
+def check_untyped(value: object, data: bytes) -> None:
+    """Raise PayloadInvalid if the JSON of a value that has no declared type lacks a part of it."""
+    for change in differences.find(value, msgspec.json.decode(data), []):
+        _reject_unrepresentable(change, data)
+
+
+def _reject_unrepresentable(change: Difference, data: bytes) -> None:
+    # NaN and infinity are normally encoded as null. If there is no null, a custom serializer has
+    # preserved them.
+    if change.kind is Kind.KEY_COLLISION or (change.kind is Kind.NOT_FINITE and b"null" in data):
+        raise errors.PayloadInvalid(change.path, change.message)
 
 
 @functools.lru_cache(maxsize=1_024)

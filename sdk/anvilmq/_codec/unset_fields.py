@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
@@ -93,10 +94,10 @@ def _restore(value: Any, parsed: Any) -> None:
 
 
 def _unset(model: Any, name: str, parsed: Any) -> None:
-    field = type(model).__pydantic_fields__.get(name)
-    if field is None:
-        return  # An extra field is always set.
+    field = type(model).__pydantic_fields__[name]
     model.__pydantic_fields_set__.discard(name)
+    if model.__dict__.get(name) is field.default:
+        return
     if field.validate_default or model.model_config.get("validate_default"):
         return
     # Validators have now seen the default, which they skipped in the sender.
@@ -145,20 +146,21 @@ def _items(value: Any) -> list[Any]:
         return list(value)
     if isinstance(value, Mapping):
         return list(value.values())
-    return [getattr(value, name, None) for name in _field_names(value)]
+    cls: Any = type(value)
+    fields = [getattr(value, name, None) for name in _field_names(cls)]
+    extra = getattr(value, "__pydantic_extra__", None) or {}
+    return [*fields, *extra.values()]
 
 
-def _field_names(value: Any) -> Iterable[str]:
-    if hasattr(value, "__pydantic_fields_set__"):
-        return [
-            *type(value).__pydantic_fields__,
-            *(getattr(value, "__pydantic_extra__", None) or ()),
-        ]
-    if isinstance(value, msgspec.Struct):
-        return value.__struct_fields__
-    if dataclasses.is_dataclass(value):
-        return [field.name for field in dataclasses.fields(value)]
-    return [field.name for field in getattr(value, "__attrs_attrs__", ())]
+@functools.lru_cache(maxsize=1_024)
+def _field_names(cls: Any) -> list[str]:
+    if hasattr(cls, "__pydantic_fields__"):
+        return list(cls.__pydantic_fields__)
+    if issubclass(cls, msgspec.Struct):
+        return list(cls.__struct_fields__)
+    if dataclasses.is_dataclass(cls):
+        return [field.name for field in dataclasses.fields(cls)]
+    return [field.name for field in getattr(cls, "__attrs_attrs__", ())]
 
 
 def _members(value: Any, keys: list[str]) -> list[tuple[str, Any]]:
@@ -169,16 +171,28 @@ def _members(value: Any, keys: list[str]) -> list[tuple[str, Any]]:
             # The keys are not strings in Python.
             return list(zip(keys, value.values(), strict=True))
         return [(key, value.get(by_key.get(key))) for key in keys]
-    names = list(_field_names(value))
+    extra = getattr(value, "__pydantic_extra__", None) or {}
+    cls: Any = type(value)
+    names = _names_of_keys(cls, tuple(keys))
+    return [
+        (name, getattr(value, name, None) if name else extra.get(key))
+        for key, name in zip(keys, names, strict=True)
+    ]
+
+
+@functools.lru_cache(maxsize=1_024)
+def _names_of_keys(cls: Any, keys: tuple[str, ...]) -> list[str]:
+    """Return the field that each key stands for, or an empty string if it stands for none."""
+    names = _field_names(cls)
     by_name = dict(zip(names, names, strict=True))
-    by_alias = dict(zip(_aliases(value, names), names, strict=True))
+    by_alias = dict(zip(_aliases(cls, names), names, strict=True))
     # One field's alias can be another field's name, so decide for the whole object.
     by_key = max(by_alias, by_name, key=lambda mapping: len(mapping.keys() & keys))
     by_key = _with_generated_aliases(by_key, keys)
-    return [(name := by_key.get(key, ""), getattr(value, name, None)) for key in keys]
+    return [by_key.get(key, "") for key in keys]
 
 
-def _with_generated_aliases(by_key: dict[Any, Any], keys: list[str]) -> dict[Any, Any]:
+def _with_generated_aliases(by_key: dict[Any, Any], keys: Iterable[str]) -> dict[Any, Any]:
     """Add the keys to which a model's alias generator has renamed the fields of a nested class."""
     unknown = [key for key in keys if key not in by_key]
     if not unknown:
@@ -192,8 +206,8 @@ def _letters(key: str) -> str:
     return key.replace("_", "").replace("-", "").lower()
 
 
-def _aliases(value: Any, names: list[str]) -> Iterable[str]:
-    if isinstance(value, msgspec.Struct):
-        return value.__struct_encode_fields__
-    fields = getattr(type(value), "__pydantic_fields__", {})
+def _aliases(cls: Any, names: list[str]) -> Iterable[str]:
+    if issubclass(cls, msgspec.Struct):
+        return list(cls.__struct_encode_fields__)
+    fields = getattr(cls, "__pydantic_fields__", {})
     return [getattr(fields.get(name), "serialization_alias", None) or name for name in names]

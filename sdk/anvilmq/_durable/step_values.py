@@ -6,7 +6,8 @@ as a parameter of its content type, because no later run has the original value 
 
 from __future__ import annotations
 
-from typing import Any, Final
+import functools
+from typing import Any, Final, Literal
 
 from anvilmq import _codec, errors
 from anvilmq._codec.checked import CheckedEncoder
@@ -29,12 +30,7 @@ def encode(
     """Return the data and the content type to save."""
     definition = run.attempt.definition
     subject = f"the result of step {name!r}"
-    encoder = CheckedEncoder(
-        "step" if definition.strict else "result",
-        f"a step of {run.attempt.delivery.name}",
-        lambda: result_type,
-        strict=False,
-    )
+    encoder = _encoder(run.attempt.delivery.name, result_type, definition.strict)
     try:
         data, content_type = encoder.encode(value, definition.app.codec)
     except errors.PayloadInvalid as error:
@@ -57,6 +53,12 @@ def encode(
                 f"{type(decoded).__name__}. To keep the type, use a function with a return annotation."
             )
     return data, content_type
+
+
+@functools.lru_cache(maxsize=1_024)
+def _encoder(job_name: str, result_type: Any, is_strict_handler: bool) -> CheckedEncoder:
+    role: Literal["step", "result"] = "step" if is_strict_handler else "result"
+    return CheckedEncoder(role, f"a step of {job_name}", lambda: result_type, strict=False)
 
 
 def decode(
@@ -85,11 +87,7 @@ def decode(
                 "again, rename it first."
             )
     raises_error = is_first and (is_nested or not _can_hold(run))
-    return (
-        yield from run.decode_result(
-            subject, saved.value, content_type, result_type, is_first=raises_error
-        )
-    )
+    return run.decode_result(subject, saved.value, content_type, result_type, is_first=raises_error)
 
 
 def _can_hold(run: Run) -> bool:

@@ -12,7 +12,8 @@ from typing import Any, Final, NamedTuple, Protocol, cast, runtime_checkable
 import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
-from anvilmq import _codec, errors
+from anvilmq import errors
+from anvilmq._codec import checked
 from anvilmq._jobs.specs import JobRef, Spec
 from anvilmq._producer.client import Client
 from anvilmq._transport import restarts
@@ -357,5 +358,5 @@ def _retry_request(
 def _result_json(value: object, argument: str) -> str:
     if isinstance(value, bytes | bytearray | memoryview):
         raise TypeError(f"{argument}: must be a JSON value, got bytes; decode them first")
-    encoded, _ = _codec.encode(value)
+    encoded, _ = checked.encode_untyped(value)
     return encoded.decode()

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 import msgspec
 
 from anvilmq import _codec, errors
+from anvilmq._codec import checked
 
 _FIELD: Final = re.compile(r'[^.()"\\\x00-\x1f]+')
 _JSON_STRING: Final = re.compile(rb'("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?')
@@ -138,7 +139,9 @@ def encode(value: Any) -> tuple[bytes, bool]:
         ) from error
     pieces[::2] = map(escape, pieces[::2])
     pieces[1::2] = [b'"$(%s)"' % name for name in pieces[1::2]]
-    return b"".join(pieces), len(pieces) > 1
+    data = b"".join(pieces)
+    checked.check_untyped(value, data)
+    return data, len(pieces) > 1
 
 
 def encode_parameters(parameters: Mapping[str, Any]) -> str:
@@ -149,7 +152,9 @@ def encode_parameters(parameters: Mapping[str, Any]) -> str:
             return f"$({custom._name})"  # noqa: SLF001
         return _codec.encode_custom(custom)
 
-    return msgspec.json.encode(dict(parameters), enc_hook=to_placeholder).decode()
+    data = msgspec.json.encode(dict(parameters), enc_hook=to_placeholder)
+    checked.check_untyped(parameters, data)
+    return data.decode()
 
 
 def escape(data: bytes) -> bytes:

@@ -247,3 +247,13 @@ async def test_keys_and_signals_of_the_previous_release_still_match(app):
         assert second.id == first.id
         await first.signal("edit", released)
         assert (await first.signal("edit", Changes(title="Final"))).existing
+
+
+def test_unset_field_of_another_version_of_the_model_is_ignored():
+    class Renamed(BaseModel, extra="allow"):
+        title: str | None = None
+
+    data, content_type = _codec.encode(Changes())
+    received = _codec.decode(data, content_type, Renamed)
+    assert received.model_dump() == {"title": None, "owner": None, "folder": None}
+    assert "title" not in received.model_fields_set

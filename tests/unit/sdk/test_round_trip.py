@@ -29,7 +29,8 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, Field, PlainSerializer, RootModel
 
 import anvilmq
-from anvilmq import Anvil, JobFailed, PayloadInvalid, _codec, testing
+from anvilmq import Anvil, JobFailed, PayloadInvalid, _codec, approvals, testing
+from anvilmq.graphs import Template
 
 if TYPE_CHECKING:
     from numbers import Real
@@ -416,3 +417,24 @@ def test_value_whose_type_is_not_declared_is_still_converted(value, annotation, 
 def test_time_that_a_change_of_the_clocks_repeats_is_accepted():
     repeated = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
     assert round_trip(repeated, datetime).isoformat() == "2030-10-27T02:30:00+01:00"
+
+
+@pytest.mark.parametrize(
+    "send",
+    [
+        lambda app, graph, step: graph.step("b", app.ref("q", "b"), [step.result, math.nan]),
+        lambda app, graph, step: graph.step("b", app.ref("q", "b"), for_each=[math.nan]),
+        lambda app, graph, step: graph.step("b", Template("export", {"rate": math.nan})),
+        lambda app, graph, step: graph.set_result([step.result, math.nan]),
+        lambda app, graph, step: app.trigger_sync("nightly", payload=math.nan),
+        lambda app, graph, step: app.schedule_sync(
+            "nightly", "export", every="1h", parameters={"rate": math.nan}
+        ),
+        lambda app, graph, step: approvals.approving(math.nan),
+    ],
+)
+def test_nan_is_rejected_in_the_inputs_of_graphs_and_schedules(app, send):
+    graph = anvilmq.Graph("report")
+    step = graph.step("a", app.ref("q", "a"))
+    with testing.env_sync(app), pytest.raises(PayloadInvalid, match="JSON cannot represent nan"):
+        send(app, graph, step)
