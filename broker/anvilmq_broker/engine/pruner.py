@@ -64,7 +64,8 @@ class Pruner:
                 against free space.
         """
         if free_space:
-            return Prune(self._spend_rows(), free_space=True)
+            self._earned_rows = 0
+            return Prune(MAX_ROWS, free_space=True)
         if self._has_more_rows and self._earned_rows >= MAX_ROWS:
             self._wait(0)
         if self._next_expiry_ms is not None and self._next_expiry_ms <= now_ms:

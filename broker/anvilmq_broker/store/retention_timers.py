@@ -12,7 +12,7 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.schedules import tick_records
 from anvilmq_broker.domain.state import TERMINAL, State
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import expendable_events, schema
 from anvilmq_broker.store.cache import Cache, Staged
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.history_sizes import HistorySize
@@ -192,9 +192,8 @@ def can_free_space(cache: Cache, db: Database, limits: Limits, now_ms: int) -> b
     """Return whether a pass could make room for new jobs."""
     if cache.old_failure_bytes or expendable(cache, cache):
         return True
-    for _, at_ms, *_ in db.run("oldest_event_sizes", 1):
-        if at_ms < now_ms - retention.RECENT_EVENTS_MS:
-            return True
+    if expendable_events.select(db, cache.next_event, now_ms):
+        return True
     if row_deadlines(cache, db, limits).keys() & {RowKind.DISCARDED_JOBS, RowKind.REMOVED_JOBS}:
         return True
     keys = expendable_pinned_keys(cache, cache)

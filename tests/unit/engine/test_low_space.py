@@ -193,6 +193,22 @@ async def test_events_give_way_to_new_jobs_except_for_the_most_recent(tmp_path):
 
 
 @rule("1.13")
+@pytest.mark.parametrize(("result_bytes", "has_gap"), [(10, False), (3_000, True)])
+async def test_recent_events_give_way_only_if_they_are_large(tmp_path, result_bytes, has_gap):
+    async with SmallVolume(tmp_path) as rig:
+        rig.other_files = 40 * MIB
+        rig.seconds += 1
+        for _ in range(20):
+            await rig.add(*[bundles.new_job(policy=bundles.policy(keep_completed=0))] * 500)
+            claimed = await rig.send(Claim(bundles.identity(), [bundles.QUEUE], 500))
+            result = bytes(result_bytes)
+            await rig.settle(*(bundles.complete(job, result) for job in claimed.deliveries))
+        [(first,)] = rig.store.database.execute("SELECT min(first) FROM events")
+        assert (first > 1) == has_gap
+        assert rig.store.cache.next_event - first >= 3_000
+
+
+@rule("1.13")
 async def test_events_stay_while_completed_jobs_can_make_room(tmp_path):
     async with SmallVolume(tmp_path) as rig:
         for _ in range(60):

@@ -14,8 +14,6 @@ _DAY: Final = 24 * 60 * _MINUTE
 PRODUCER_IDLE_MS: Final = 10 * _MINUTE
 """How long a producer's last response is kept, so that a retried request gets it again."""
 EVENTS_MAX_AGE_MS: Final = _DAY
-RECENT_EVENTS_MS: Final = 10_000
-"""Events of this age are never deleted for space, so that readers that keep up see no gap."""
 TICKS_MS: Final = 8 * _DAY
 """How long a tick is remembered after both its scheduled and actual time, so that it cannot fire
 twice (rule 6.2).

@@ -13,6 +13,7 @@ from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.job_rows import unpack_policy_patch
 from anvilmq_broker.store.rows.scheduler_rows import decode_owner
+from anvilmq_broker.store.schema import keys_of_queue
 
 _unpack_starts = msgspec.msgpack.Decoder(tuple[Window, ...]).decode
 
@@ -59,6 +60,16 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
 def save_rate_state(db: Database, queue_id: int, controls: QueueControls) -> None:
     """Store only the values that change when jobs start."""
     db.run("save_recent_starts", queue_id, _pack_starts(controls))
+
+
+def delete_if_empty(db: Database, queue_ids: list[int]) -> list[int]:
+    """Delete those of these queues that have no jobs, keys or groups, and return their IDs."""
+    deleted = sorted(queue_id for (queue_id,) in db.run_each("delete_empty_queues", queue_ids))
+    if deleted:
+        keys = [key for queue_id in deleted for key in keys_of_queue(queue_id)]
+        db.run_each("delete_counts_of_queues", keys)
+        db.run_each("delete_group_counts_of_queues", keys)
+    return deleted
 
 
 def _pack_starts(controls: QueueControls) -> bytes | None:

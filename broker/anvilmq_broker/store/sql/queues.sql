@@ -58,6 +58,11 @@ SELECT q.queue_id, (
     ) WHERE run_at > :now_ms
 ) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
 
+-- name: obliterated_queues
+-- List a page of the obliterated queues at startup.
+-- params: after small, page small
+SELECT id FROM queues WHERE id > :after AND obliterated = 1 ORDER BY id LIMIT :page;
+
 -- name: delete_empty_queues
 -- Delete those of these queues that have no jobs, keys or groups.
 -- each: id small

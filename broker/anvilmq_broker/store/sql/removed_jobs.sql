@@ -44,6 +44,13 @@ SELECT content_type, result FROM removed_jobs WHERE job_id = :id AND finished_at
 SELECT job_id FROM removed_jobs WHERE last_event < coalesce((SELECT min(first) FROM events), :next_event)
 ORDER BY last_event LIMIT :page;
 
+-- name: oldest_removed_result_sizes
+-- Count a sample of the deleted jobs whose events are oldest, and add up the sizes of their results.
+-- params: page small
+SELECT count(*), CAST(coalesce(sum(size), 0) AS bigint) FROM (
+    SELECT length(result) AS size FROM removed_jobs WHERE last_event >= 0 ORDER BY last_event LIMIT :page
+) AS checked;
+
 -- name: delete_removed_jobs
 -- Forget deleted jobs.
 -- rows: job_id int

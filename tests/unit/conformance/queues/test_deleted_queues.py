@@ -78,7 +78,6 @@ def test_restart_before_the_row_is_deleted_does_not_keep_it(store):
     store.add_one()
     obliterate(store, "mail")
     store.reopen()
-    prune(store)
     assert stored_queues(store) == []
 
 

@@ -21,8 +21,7 @@ from operator import itemgetter
 from typing import Final
 
 from anvilmq_broker.domain.messages.maintenance import Pruned
-from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.store import retention_timers
+from anvilmq_broker.store import expendable_events, retention_timers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import pins
 from anvilmq_broker.store.handlers.maintenance import (
@@ -37,7 +36,6 @@ from anvilmq_broker.store.transaction import Transaction
 MAX_FREED_JOBS: Final = 1_000
 MAX_FREED_BYTES: Final = 16 << 20
 """Limits the deletions that one pass makes to free space. It exceeds what a batch normally adds."""
-_MAX_FREED_EVENTS: Final = 3 * MAX_FREED_JOBS
 _MAX_QUEUES_PER_PASS: Final = 50
 _ROW_BYTES: Final = 512
 
@@ -70,28 +68,20 @@ def delete_old_failures(tx: Transaction, wanted: int) -> Pruned:
 def _make_room_for_jobs(tx: Transaction, wanted: int) -> Pruned:
     if rows := _oldest_jobs(tx, retention_timers.expendable(tx.cache, tx), wanted):
         return delete_jobs(tx, rows)
-    if event_count := _delete_oldest_events(tx, wanted):
+    if event_count := _delete_oldest_events(tx):
         return Pruned(early_events=event_count)
     if rows := _expendable_kept_jobs(tx, wanted):
         return delete_jobs(tx, rows)
     return delete_old_failures(tx, wanted)
 
 
-def _delete_oldest_events(tx: Transaction, wanted: int) -> int:
+def _delete_oldest_events(tx: Transaction) -> int:
     """Delete the start of the event log, and return the number of deleted events."""
-    spared_from_ms = tx.now_ms - retention.RECENT_EVENTS_MS
-    rows: list[Row] = []
-    event_count = 0
-    for first, at_ms, transitions, size in tx.db.run("oldest_event_sizes", MAX_FREED_JOBS):
-        if at_ms >= spared_from_ms or wanted <= 0 or event_count >= _MAX_FREED_EVENTS:
-            break
-        rows.append((first,))
-        event_count += transitions
-        wanted -= size
+    rows = expendable_events.select(tx.db, tx.staged.next_event, tx.now_ms)
     if rows:
-        expired_rows.delete_events(tx, rows)
+        expired_rows.delete_events(tx, [(row.first,) for row in rows])
         expired_rows.Sweep(tx, MAX_FREED_JOBS).forget_removed_jobs()
-    return event_count
+    return sum(row.event_count for row in rows)
 
 
 def _oldest_jobs(tx: Transaction, limits: Mapping[int, int], wanted: int) -> list[Row]:

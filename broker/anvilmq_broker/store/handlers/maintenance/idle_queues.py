@@ -11,7 +11,8 @@ from itertools import islice
 
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.protocol import Effect
-from anvilmq_broker.store.schema import keys_of_queue, queue_of
+from anvilmq_broker.store.rows import queue_rows
+from anvilmq_broker.store.schema import queue_of
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -33,11 +34,7 @@ def prune(tx: Transaction, limit: int) -> tuple[int, list[Effect]]:
     removable = sorted(empty - postponed)
     if not removable:
         return len(candidates), []
-    deleted = sorted(queue_id for (queue_id,) in tx.db.run_each("delete_empty_queues", removable))
-    if deleted:
-        keys = [key for queue_id in deleted for key in keys_of_queue(queue_id)]
-        tx.db.run_each("delete_counts_of_queues", keys)
-        tx.db.run_each("delete_group_counts_of_queues", keys)
-        staged.deleted_queues.update(deleted)
+    deleted = queue_rows.delete_if_empty(tx.db, removable)
+    staged.deleted_queues.update(deleted)
     names = [cache.queue_names[queue_id] for queue_id in deleted]
     return len(candidates), [protocol.QueueDeleted(name) for name in names]

@@ -9,14 +9,3 @@ UPDATE sqlite_master SET sql = replace(sql, ' REFERENCES jobs (id) ON DELETE CAS
 WHERE type = 'table' AND name IN ('job_logs', 'checkpoints');
 -- next
 PRAGMA writable_schema = RESET;
--- next
--- Earlier versions kept the row of every obliterated queue.
-DELETE FROM queues WHERE obliterated = 1
-AND NOT EXISTS (SELECT 1 FROM jobs WHERE queue_id = queues.id)
-AND NOT EXISTS (SELECT 1 FROM receipts WHERE queue_id = queues.id)
-AND NOT EXISTS (SELECT 1 FROM dedup WHERE queue_id = queues.id)
-AND NOT EXISTS (SELECT 1 FROM groups WHERE queue_id = queues.id);
--- next
-DELETE FROM counts WHERE NOT EXISTS (SELECT 1 FROM queues WHERE queues.id = counts.id / 16);
--- next
-DELETE FROM group_counts WHERE NOT EXISTS (SELECT 1 FROM queues WHERE queues.id = group_counts.id / 16);
