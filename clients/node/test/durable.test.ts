@@ -369,6 +369,24 @@ for (const first of ["refund", "wait"]) {
   });
 }
 
+test("a forced cancellation ends a job that is held for a refused step", async (t) => {
+  const { queue, work } = setup(t);
+  const ran: string[] = [];
+  work(async (job) => {
+    await job.compensateOnCancel();
+    await job.sleep("hold", HOUR).catch(() => {});
+    await job.step("ship", () => ran.push("ship"));
+  });
+  const job = await queue.add("job", {});
+  await until(() => job.isDelayed());
+  await job.cancel("changed plans");
+  await until(() => heldReason(queue, job.id));
+  await job.cancel("nothing to undo", { force: true });
+
+  await assert.rejects(job.waitUntilFinished(), { reason: "JOB_CANCELLED" });
+  assert.deepEqual(ran, []);
+});
+
 for (const arrival of ["before the job resumes", "during the second wait"]) {
   test(`a receive that lost a race leaves a message that arrives ${arrival}`, async (t) => {
     const { queue, work } = setup(t);

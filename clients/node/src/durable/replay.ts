@@ -352,9 +352,9 @@ export class Replay {
   /**
    * Lets the branches that want to start continue, in order. Returns whether there were any.
    *
-   * `Promise.race` does not tell its losers, so a wait that nobody awaits still wants a message. The
-   * newest wait therefore goes first. One that may have lost also lets running steps finish, because
-   * a newer wait may follow them.
+   * `Promise.race` does not cancel its losers, so a wait that lost can still consume a message. The
+   * newest wait therefore goes first. A wait that may have lost also lets running steps finish,
+   * because a newer wait may follow them.
    */
   #admit(): boolean {
     this.#starting.sort(
