@@ -83,9 +83,10 @@ async def _measure(broker: Broker, options: argparse.Namespace) -> list[dict[str
     await queue.update(max_completed=_KEPT)
     async with app, app.worker(concurrency=256), asyncio.TaskGroup() as tasks:
         producers = [tasks.create_task(produce()) for _ in range(_PRODUCERS)]
-        for number in range(options.seconds // _SAMPLE_S):
-            if number % 30 == 0:
-                print(f"{NAME}: {number * _SAMPLE_S} of {options.seconds} s", file=sys.stderr)
+        started = time.monotonic()
+        while (elapsed := time.monotonic() - started) < options.seconds:
+            if len(samples) % 30 == 0:
+                print(f"{NAME}: {elapsed:.0f} of {options.seconds} s", file=sys.stderr)
             began = time.monotonic()
             handled = 0
             await asyncio.sleep(_SAMPLE_S)

@@ -36,6 +36,8 @@ from anvilmq_broker.store.transaction import Transaction
 MAX_FREED_JOBS: Final = 1_000
 MAX_FREED_BYTES: Final = 16 << 20
 """Limits the deletions that one pass makes to free space. It exceeds what a batch normally adds."""
+_MIN_FREED_BYTES: Final = 2 << 20
+"""A pass reads a whole page of jobs however few it deletes, so small passes waste their reads."""
 _MAX_QUEUES_PER_PASS: Final = 50
 _ROW_BYTES: Final = 512
 
@@ -89,6 +91,7 @@ def _oldest_jobs(tx: Transaction, limits: Mapping[int, int], wanted: int) -> lis
 
     `limits` has the number of jobs that each (queue, state) key may lose.
     """
+    wanted = max(wanted, _MIN_FREED_BYTES)
     firsts = tx.db.run_each("first_finished", list(limits)) if limits else []
     oldest = sorted((at_ms, key) for key, at_ms in firsts if at_ms is not None)
     page = MAX_FREED_JOBS // max(1, min(len(oldest), _MAX_QUEUES_PER_PASS))
