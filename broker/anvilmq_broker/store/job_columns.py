@@ -44,6 +44,7 @@ OF_JOB: Final = (
     Column("attempt", "attempt", default=0),
     Column("starts", "starts", default=0),
     Column("past_starts", "past_starts", default=0),
+    Column("excused_starts", "excused_starts", default=0),
     Column("stalled", "stalled", default=0),
     Column("token", "token", "text"),
     Column("worker_id", "worker_id", "text"),

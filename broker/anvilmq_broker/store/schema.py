@@ -55,9 +55,6 @@ TIMED_OUT: Final = 1 << 23
 """The graph has passed its deadline, or the attempt its timeout."""
 GRAPH_SHIFT: Final = 24
 """The position of the seven bits of `Job.graph_flags`."""
-GRAPH_MASK: Final = 0x7F
-EXCUSED_SHIFT: Final = 32
-"""The position of `Job.excused_starts`, which is 0 for almost every job."""
 NO_BULK_COMPLETION: Final = (0xFFFF | COMPENSATING | TIMED_OUT | 0xF << GRAPH_SHIFT) & ~(
     DATED | RELATIVE_DELAY | RELATIVE_EXPIRY | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE
 )

@@ -106,7 +106,6 @@ def job_flags(job: Job) -> int:
         bits |= (schema.COMPENSATES if job.compensates else 0) | (
             schema.COMPENSATING if job.compensating else 0
         )
-    bits |= job.excused_starts << schema.EXCUSED_SHIFT
     if job.flow is None:
         return bits
     return (
@@ -186,8 +185,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         compensates=bool(flags & schema.COMPENSATES),
         compensating=bool(flags & schema.COMPENSATING),
         timed_out=bool(flags & schema.TIMED_OUT),
-        graph_flags=flags >> schema.GRAPH_SHIFT & schema.GRAPH_MASK,
-        excused_starts=flags >> schema.EXCUSED_SHIFT,
+        graph_flags=flags >> schema.GRAPH_SHIFT,
         **fields,
     )
 
@@ -271,6 +269,7 @@ def changed_row(before: Job, after: Job) -> tuple[Scalar, ...]:
         after.pending,
         _gate(after),
         after.past_starts,
+        after.excused_starts,
     )
 
 

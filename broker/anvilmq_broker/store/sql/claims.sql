@@ -76,7 +76,7 @@ WHERE j.id IN (SELECT :id FROM rows) AND IS_SUSPECT;
 
 -- name: set_attempt_limits
 -- Store the limits that active jobs take from their handlers.
--- rows: id int, max_attempts small, max_starts small, attempt_timeout_ms int, timeout_at int, traits int
+-- rows: id int, max_attempts small, max_starts small, attempt_timeout_ms int, timeout_at int, traits small
 UPDATE jobs SET
     max_attempts = :max_attempts, max_starts = :max_starts, attempt_timeout_ms = :attempt_timeout_ms,
     timeout_at = :timeout_at, traits = :traits

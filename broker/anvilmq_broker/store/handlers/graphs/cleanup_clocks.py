@@ -83,7 +83,7 @@ def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
     children: _Children = defaultdict(list)
     cleaning = []
     for number, parent, state, traits, started_at, expires_at in sorted(rows):
-        graph_flags = traits >> schema.GRAPH_SHIFT & schema.GRAPH_MASK
+        graph_flags = traits >> schema.GRAPH_SHIFT
         node = _Node(
             number, state, graph_flags, has_started=bool(started_at), has_timer=bool(expires_at)
         )

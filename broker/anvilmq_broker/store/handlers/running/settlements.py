@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
 
@@ -44,7 +45,10 @@ def settle(tx: Transaction, group: list[Settle]) -> list[Applied]:
         suspending = [item for item in items if item.waits]
         suspensions = Suspensions(tx, suspending) if suspending else None
         earlier = _load_earlier_responses(tx, changes, items)
-        settle_one = partial(_settle_one, tx, changes, suspensions, earlier, completions.durable)
+        backing_off = _find_backing_off(tx, changes, items)
+        settle_one = partial(
+            _settle_one, tx, changes, suspensions, earlier, backing_off, completions.durable
+        )
         applied = [
             _settle_rest(settle_one, command, *part)
             for command, part in zip(group, parts, strict=True)
@@ -128,16 +132,24 @@ def _settle_rest(
     return Applied(Settled(bytes(states), rejected), effects)
 
 
-def _is_backing_off(tx: Transaction, job: Job) -> bool:
-    """Return whether RateLimitFor has stopped the job's queue or its group (rule 1.7)."""
-    queue = tx.get_or_create_queue(job.queue)
-    controls = tx.controls(queue)
-    if controls.limited_until_ms > tx.now_ms:
-        return True
-    if not job.group_id:
-        return False
-    groups = group_rows.load(tx.db, queue.id, controls.settings, [job.group_id])
-    return any((group.limited_until or 0) > tx.now_ms for group in groups)
+def _find_backing_off(tx: Transaction, changes: ChangeBuffer, items: list[Settlement]) -> set[int]:
+    """Return the released jobs whose queues or groups RateLimitFor has stopped (rule 1.7)."""
+    by_queue = defaultdict[str, list[Job]](list)
+    for item in items:
+        is_own_release = item.outcome == SettleOutcome.RELEASE and not item.no_handler
+        if is_own_release and (job := changes.find(item)) is not None:
+            by_queue[job.queue].append(job)
+    numbers: set[int] = set()
+    for name, jobs in by_queue.items():
+        queue = tx.get_or_create_queue(name)
+        controls = tx.controls(queue)
+        if controls.limited_until_ms > tx.now_ms:
+            numbers.update(job.number for job in jobs)
+        elif group_ids := sorted({job.group_id for job in jobs if job.group_id}):
+            groups = group_rows.load(tx.db, queue.id, controls.settings, group_ids)
+            limited = {group.group_id for group in groups if (group.limited_until or 0) > tx.now_ms}
+            numbers.update(job.number for job in jobs if job.group_id in limited)
+    return numbers
 
 
 def _settle_one(
@@ -145,13 +157,15 @@ def _settle_one(
     changes: ChangeBuffer,
     suspensions: Suspensions | None,
     earlier: _Responses,
+    backing_off: set[int],
     completed: list[int],
     item: Settlement,
 ) -> int | Rejection:
     """Apply one settlement, and return the job's new state or a rejection.
 
     A settlement that repeats an earlier one gets the same response, from the job's row or from
-    `earlier`. The numbers of durable jobs that complete are appended to `completed`.
+    `earlier`. The release of a job in `backing_off` does not count toward `max_starts`. The numbers
+    of durable jobs that complete are appended to `completed`.
     """
     job = changes.find(item)
     if job is None:
@@ -176,8 +190,8 @@ def _settle_one(
             item = msgspec.structs.replace(
                 item, delay_ms=holds.record(tx, [job], item.reason)[job.number]
             )
-        if item.outcome == SettleOutcome.RELEASE and not item.no_handler:
-            item = msgspec.structs.replace(item, is_excused=_is_backing_off(tx, job))
+        if job.number in backing_off:
+            item = msgspec.structs.replace(item, is_excused=True)
         change = execution.settle(job, item, tx.context)
         changes.apply(change)
         if item.discarded_failures and not job.cancel_requested:

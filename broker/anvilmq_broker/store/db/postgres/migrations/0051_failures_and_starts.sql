@@ -1,11 +1,14 @@
 -- The failed jobs that are kept past the default retention. `size` includes the descendants that a job keeps.
 CREATE TABLE old_failures (
-    job_id INTEGER NOT NULL PRIMARY KEY,
-    queue_id INTEGER NOT NULL,
-    finished_at INTEGER NOT NULL,
-    size INTEGER NOT NULL
-) STRICT;
+    job_id bigint NOT NULL PRIMARY KEY,
+    queue_id bigint NOT NULL,
+    finished_at bigint NOT NULL,
+    size bigint NOT NULL
+);
 -- next
 CREATE INDEX old_failures_by_age ON old_failures (finished_at, job_id);
 -- next
 CREATE INDEX old_failures_of_queue ON old_failures (queue_id, job_id);
+-- next
+-- The starts since `past_starts` that do not count toward `max_starts`.
+ALTER TABLE jobs ADD COLUMN excused_starts bigint NOT NULL DEFAULT 0;
