@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Protocol
 
 import msgspec
 
 from anvilmq_broker.domain.queues.retention import DeletedFailures
-from anvilmq_broker.store.cache import Cache, Staged
 from anvilmq_broker.store.db.protocol import Database
 
 
-def among(db: Database, state: Cache | Staged, numbers: Iterable[int]) -> set[int]:
+class Totals(Protocol):
+    """The cache, or the changes that a transaction stages for it."""
+
+    old_failure_bytes: int
+
+
+def among(db: Database, totals: Totals, numbers: Iterable[int]) -> set[int]:
     """Return those of these jobs that are old failures, or are kept only as part of one."""
-    if not state.old_failure_bytes:
+    if not totals.old_failure_bytes:
         return set()
     wanted = sorted(set(numbers))
     if not wanted:
@@ -21,7 +27,7 @@ def among(db: Database, state: Cache | Staged, numbers: Iterable[int]) -> set[in
     return {number for (number,) in db.run_each("old_failures_among", wanted)}
 
 
-def forget(db: Database, staged: Staged, numbers: list[int]) -> None:
+def forget(db: Database, staged: Totals, numbers: list[int]) -> None:
     """Take jobs off the list. Call this whenever a failed job is retried or deleted."""
     if numbers and staged.old_failure_bytes:
         sizes = db.run_each("delete_old_failures", numbers)
