@@ -6,6 +6,8 @@ from typing import Final
 
 MAX_RESULT_BYTES: Final = 256 << 10
 """Maximum size of a result that other steps can read."""
+BINARY: Final = "application/octet-stream"
+"""The content type of bytes. Empty data with this type is a value, and not the lack of one."""
 UNAVAILABLE: Final = "text/vnd.anvilmq.unavailable"
 """The content type of a result that was lost or truncated, or that a loop could not build. The
 result is the reason.

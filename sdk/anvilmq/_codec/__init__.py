@@ -16,10 +16,11 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq._codec import declared_types, decoders, models, unset_fields
+from anvilmq_common import jobs
 from anvilmq_common.jobs import UNAVAILABLE, UNSET_MARK
 
 JSON: Final = "application/json"
-BINARY: Final = "application/octet-stream"
+BINARY: Final = jobs.BINARY
 _TAB: Final = ord("\t")
 
 
@@ -82,6 +83,8 @@ def decode[T](data: bytes, content_type: str, type_: type[T], codec: Codec | Non
         for member in declared_types.plain_members(type_):
             if member in (Any, object, bytes, bytearray):
                 return cast("T", bytearray(data) if member is bytearray else data)
+        if not data:  # A reader that expects no bytes sees no result.
+            return cast("T", _decode_json(data, type_))
     if content_type not in {"", JSON} and not content_type.startswith(f"{JSON};"):
         raise errors.PayloadInvalid(
             "$", f"cannot decode content type {content_type} as {_name(type_)}"

@@ -6,6 +6,7 @@ repeating the step. ANVILMQ_TEST_TYPES sets the number of types.
 
 import dataclasses
 import os
+from typing import Annotated, Any
 
 import msgspec
 import pytest
@@ -132,3 +133,20 @@ async def check_step(sample, env, *, is_accepted):
         assert info.blocked
         sample.assert_received(times=0)
         await handle.cancel()
+
+
+@pytest.mark.parametrize("annotation", [bytes | None, Annotated[bytes, "note"], Any])
+async def test_empty_bytes_are_a_result(annotation):
+    app = Anvil()
+
+    @app.job(queue="values")
+    async def render() -> annotation:
+        return b""
+
+    @app.job(queue="values")
+    async def publish(job: Job) -> str:
+        return repr(await job.call("render", render.spec()))
+
+    async with testing.env(app):
+        assert await (await render.add()).result() == b""
+        assert await (await publish.add()).result() == "b''"

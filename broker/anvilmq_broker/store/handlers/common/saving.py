@@ -35,6 +35,7 @@ from anvilmq_broker.store.rows import (
     template_uses,
 )
 from anvilmq_broker.store.transaction import Transaction
+from anvilmq_common.jobs import BINARY
 
 
 def save(tx: Transaction, change: Change) -> list[Effect]:
@@ -131,7 +132,7 @@ def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
     rows = [
         (change.job.number, change.result_content_type or None, change.result)
         for change in changes
-        if change.result
+        if change.result or change.result_content_type == BINARY
     ]
     if rows:
         tx.db.run_rows("insert_results", rows)

@@ -48,7 +48,10 @@ def load(
 def results(tx: Transaction, numbers: set[int]) -> dict[int, Source]:
     """Return the results of completed jobs."""
     rows = tx.db.run_each("get_results", sorted(numbers)) if numbers else []
-    stored = {number: Source(data, content_type or "") for number, data, content_type in rows}
+    # To a reference, empty bytes are no result.
+    stored = {
+        number: Source(data, content_type or "") for number, data, content_type in rows if data
+    }
     return {number: stored.get(number) or Source(b"") for number in numbers}
 
 

@@ -15,6 +15,7 @@ from anvilmq_broker.store.handlers.common import pins, saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import template_results
 from anvilmq_broker.store.transaction import Transaction
+from anvilmq_common.jobs import BINARY
 
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 
@@ -116,7 +117,7 @@ class Completions:
             if running.group_id:
                 # The group has one unfinished job fewer.
                 self._tx.touch_group(queue.id, running.group_id, -1)
-            if item.result:
+            if item.result or item.result_content_type == BINARY:
                 self._results.append((number, item.result_content_type or None, item.result))
             if key := running.key:
                 # Completion frees a singleton key, and starts the retention period of any other
