@@ -153,8 +153,22 @@ test("a nested step fails the job, so that the outer step does not repeat", asyn
   assert.equal(step.mock.callCount(), 1);
 });
 
-test("a result is not checked, because its work is done", async (t) => {
+test("a result that changes completes its job, with one warning", async (t) => {
   const { queue, work } = setup(t);
+  const emitWarning = t.mock.method(process, "emitWarning", () => {});
   work(async () => load());
-  assert.deepEqual(await (await queue.add("pay", null)).waitUntilFinished(), { refunds: {} });
+  for (const _ of range(2))
+    assert.deepEqual(await (await queue.add("pay", null)).waitUntilFinished(), { refunds: {} });
+  assert.equal(emitWarning.mock.callCount(), 1);
+  assert.match(
+    String(emitWarning.mock.calls[0]?.arguments[0]),
+    /^payload_changed: in the result of pay, "refunds" is a Map/,
+  );
+});
+
+test("an empty typed array is accepted, like any other", async (t) => {
+  const { queue, work } = setup(t);
+  work((job) => job.step("read", () => new Uint8Array()));
+  const job = await queue.add("read", { start: new Uint8Array() });
+  assert.deepEqual(await job.waitUntilFinished(), {});
 });

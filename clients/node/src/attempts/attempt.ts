@@ -10,9 +10,10 @@ import {
 } from "../common/errors";
 import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
-import { encodePayload, truncate, type Untyped } from "../common/payloads";
+import { findLoss, toJson, truncate, type Untyped } from "../common/payloads";
 import { performance } from "../common/timers";
 import { delayMs } from "../common/validation";
+import { warnOnce } from "../common/warnings";
 import * as api from "../generated/api";
 import { BACKOFF_HEADER, MAX_BACKOFF_MS, toDelay } from "../producer/job-options";
 import type { Sized } from "../transport/batches";
@@ -37,6 +38,7 @@ export interface Holder {
   readonly maxStarts: number | undefined;
   readonly strict?: boolean;
   maxResultBytes(): number;
+  checksResults?(): boolean;
   /** Returns the error that stands for a value that a processor threw. */
   toError(thrown: unknown): Error;
   report: StreamedReports["send"];
@@ -261,7 +263,7 @@ export class Attempt implements Sized {
 
   /** Records a result, or throws if it is unusable. */
   succeed(value: unknown): void {
-    const result = value === undefined ? undefined : encodePayload(value, "result");
+    const result = value === undefined ? undefined : this.#encodeResult(value);
     this.size = OVERHEAD_BYTES + (result?.length ?? 0);
     if (this.size > this.holder.maxResultBytes()) {
       throw new RangeError("result: too large. Store it elsewhere and return a reference");
@@ -272,6 +274,17 @@ export class Attempt implements Sized {
       outcome: api.SettleOutcome.COMPLETE,
       result,
     };
+  }
+
+  /** A result that JSON changes gets only a warning, because the job's work is done. */
+  #encodeResult(value: unknown): Buffer {
+    const json = toJson(value, "result");
+    const loss = this.holder.checksResults?.() && findLoss(value, json);
+    if (loss) {
+      const subject = `the result of ${this.delivery.name}`;
+      warnOnce(subject, `payload_changed: in ${subject}, ${loss}`);
+    }
+    return Buffer.from(json);
   }
 
   /** Records what a processor threw. Returns false if there is no outcome to report. */

@@ -1,9 +1,7 @@
 // BullMQ checks little of its input. These helpers accept the values whose meaning is clear, and
 // leave the rest to be rejected.
 import { type Check, shape } from "../common/validation";
-
-const MAX_WARNINGS = 100;
-const warned = new Set<string>();
+import { warnOnce } from "../common/warnings";
 
 /**
  * Converts a numeric string, such as the value of an environment variable. NaN means that it was
@@ -23,13 +21,6 @@ export function toCount<T>(value: T, min: number, max = 2 ** 31 - 1): T | number
 
 export function toFlag<T>(value: T): T | boolean {
   return value === 0 || value === 1 ? Boolean(value) : value;
-}
-
-/** Emits a warning unless there has been one about this subject. */
-export function warnOnce(subject: string, message: string): void {
-  if (warned.has(subject) || warned.size === MAX_WARNINGS) return;
-  warned.add(subject);
-  process.emitWarning(message, "AnvilMQWarning");
 }
 
 /**

@@ -2,7 +2,7 @@
 // keys with it.
 import { EventEmitter } from "node:events";
 import type { Untyped } from "../common/payloads";
-import { warnOnce } from "./input";
+import { warnOnce } from "../common/warnings";
 
 const SEE_GUIDE = 'See "Migrate from BullMQ" in the AnvilMQ manual.';
 const KEY_TYPES =

@@ -306,6 +306,10 @@ export class Worker<
     return true;
   }
 
+  protected override get [internal.checksResults](): boolean {
+    return false;
+  }
+
   protected override get [internal.retriesUnserializable](): boolean {
     return true;
   }

@@ -31,6 +31,7 @@ export const detailsOf = Symbol("detailsOf");
 
 // Workers
 export const retriesUnserializable = Symbol("retriesUnserializable");
+export const checksResults = Symbol("checksResults");
 export const abandonsJobs = Symbol("abandonsJobs");
 export const readsSchedulers = Symbol("readsSchedulers");
 export const toError = Symbol("toError");

@@ -58,6 +58,8 @@ function lossOf(value: unknown): string | undefined {
   if (value instanceof Promise) return "a Promise, which would arrive as {}. Await it";
   if (value instanceof RegExp) return "a RegExp, which would arrive as {}. Send its source";
   if (value instanceof ArrayBuffer) return "an ArrayBuffer, which would arrive as {}. Use Base64";
+  // A typed array arrives as an object of its elements, so an empty one loses nothing.
+  if (ArrayBuffer.isView(value)) return undefined;
   if (Symbol.iterator in value && JSON.stringify(value) === "{}")
     return "an iterable, which would arrive as {}. Use Array.from()";
   return undefined;

@@ -11,6 +11,8 @@ export class History {
   readonly reached = new Set<string>();
   /** The patches that the job has taken and this run has yet to reach. */
   readonly patches: Set<string>;
+  /** Whether a release before 0.12 started the job, which keeps the rules that it began with. */
+  readonly isOlder: boolean;
   readonly #progress: api.Checkpoint[];
   readonly #required: api.Checkpoint[];
 
@@ -24,6 +26,9 @@ export class History {
     public isStrict: boolean,
   ) {
     this.#progress = stored.filter(({ kind }) => !NOT_PROGRESS.includes(kind));
+    this.isOlder =
+      this.#progress.length > 0 &&
+      !this.#progress.some((old) => Object.hasOwn(old, "argumentsHash"));
     const taken = stored.filter(
       (old) => old.kind === PATCH && !old.abandoned && `${Buffer.from(old.value)}` === "true",
     );

@@ -204,7 +204,7 @@ export class Run implements DurableHooks {
     const { replay } = this;
     if (this.#isOutsideCompensation) throw await this.#refuse(wait?.name ?? "");
     if (replay.compensation && !replay.cancelTurn) await this.#stopCalls(replay.compensation);
-    await replay.park(wait && { ...wait, requiredAfterTurn: this.#required.get(wait.name ?? "") });
+    await replay.park(wait && this.#annotate(wait));
     if (!replay.compensation?.turn)
       await this.save({ kind: COMPENSATION, name: "compensation", turn: replay.cancelTurn });
     throw this.#cancellation;
@@ -235,12 +235,18 @@ export class Run implements DurableHooks {
     return compensation && compensation.dueAtMs - Date.now();
   }
 
+  /** Adds what later runs need in order to check that they take the same path. */
+  #annotate<Work extends Init<api.StepResult> | Init<api.Wait>>(work: Work): Work {
+    if (work.kind === PATCH) return work;
+    // A step has no arguments to hash, but the field's presence tells the job from older ones.
+    const argumentsHash = this.replay.history.isOlder ? undefined : 0;
+    return { ...work, requiredAfterTurn: this.#required.get(work.name ?? ""), argumentsHash };
+  }
+
   /** Saves an outcome, and returns the backoff in milliseconds if it is a failed try. */
   async save(record: Init<api.StepResult>): Promise<number> {
-    const requiredAfterTurn =
-      record.kind === PATCH ? undefined : this.#required.get(record.name ?? "");
     try {
-      return await this.replay.running(() => this.#submit({ ...record, requiredAfterTurn }));
+      return await this.replay.running(() => this.#submit(this.#annotate(record)));
     } catch (error) {
       if (!isPermanent(error)) return this.refused(error);
       const permanent = new UnrecoverableError(error.message, { cause: error });

@@ -43,9 +43,10 @@ export function encodeResult(
   const loss = findLoss(result, json);
   if (!loss) return { value };
   const problem = `${subject} cannot be saved unchanged: ${loss}`;
-  if (isNested && isStrict) throw new UnrecoverableError(problem);
+  const rejectsChanges = isStrict && !run.replay.history.isOlder;
+  if (isNested && rejectsChanges) throw new UnrecoverableError(problem);
   run.warn(problem);
-  if (!isStrict) return { value };
+  if (!rejectsChanges) return { value };
   const contentType = `${CHANGED}${loss}`.replace(/[^ -~]/g, "?").slice(0, MAX_CONTENT_TYPE_BYTES);
   return { value, contentType };
 }

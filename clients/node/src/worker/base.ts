@@ -97,6 +97,7 @@ export abstract class WorkerBase<
       ...toHolderSettings(options),
       connection: this[internal.connection],
       maxResultBytes: () => this.#session.maxFrameBytes,
+      checksResults: () => this[internal.checksResults],
       toError: (thrown) => this[internal.toError](thrown),
       report: (report) => this.#session.reports.send(report),
       forget: (attempt) => {
@@ -233,6 +234,11 @@ export abstract class WorkerBase<
   }
 
   protected abstract [internal.toJob](brokerId: string, fields: JobFields, attempt?: Attempt): J;
+
+  /** Whether a result that JSON would change gets a warning. */
+  protected get [internal.checksResults](): boolean {
+    return true;
+  }
 
   /** Whether a result that is not JSON fails only the attempt, instead of the whole job. */
   protected get [internal.retriesUnserializable](): boolean {

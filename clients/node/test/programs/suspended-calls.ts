@@ -107,3 +107,21 @@ test("jobs of the previous release repeat nothing", { concurrency: true }, async
     Object.keys(PROCESSORS).flatMap((title) => [check(title, true), check(title, false)]),
   );
 });
+
+test("a job of the previous release is not held for a result that JSON changes", async (t) => {
+  const { queue, queueName, work } = setup(t);
+  async function processor(job: Job) {
+    await job.waitForSignal("upgraded");
+    return job.step("load", () => ({ total: Number.NaN }));
+  }
+  const older = new released.Worker(queueName, processor);
+  t.after(() => older.close(true));
+  const job = await queue.add("pay", null);
+  await until(async () => !["waiting", "active"].includes(await job.getState()));
+  await older.close();
+  work(processor);
+  await job.sendSignal("upgraded", true);
+  await until(async () => (await job.isCompleted()) || (await heldReason(queue, job.id)));
+  assert.equal(await heldReason(queue, job.id), "");
+  assert.deepEqual(await job.waitUntilFinished(), { total: null });
+});
