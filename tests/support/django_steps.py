@@ -27,12 +27,24 @@ def write(*entries):
         connection.cursor().execute("INSERT INTO entries VALUES (%s)", [entry])
 
 
+def read():
+    return connection.cursor().execute("SELECT count(*) FROM entries").fetchone()[0]
+
+
+@transaction.atomic
+def read_and_sleep(job):
+    job.step_sync("balance", read)
+    job.sleep_sync("pause", "1s")
+
+
 @app.job(queue="bank", max_attempts=1)
 def transfer(job: Job, shape: str) -> None:
     job.sleep_sync("clearing", "1s")
     if shape == "inside one step":
         job.step_sync("transfer", transaction.atomic(write), "debit", "credit")
         return
+    if shape == "around a read and a sleep":
+        read_and_sleep(job)
     with transaction.atomic():
         job.step_sync("debit", write, "debit")
         if shape == "around a sleep":

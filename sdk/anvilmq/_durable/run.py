@@ -10,6 +10,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
+import msgspec
+
 from anvilmq import _codec, errors
 from anvilmq._codec.option_values import storable_text
 from anvilmq._durable import set_order
@@ -35,6 +37,10 @@ PERMANENT_ERRORS: Final = (
 LAST_TRY_NEXT: Final = b"last"
 """The value of a failed try that only one more can follow."""
 _MAX_CALLS_STOP_MS: Final = 300_000
+# The orders of sets are saved as patches with these names, because no later run has to reach those.
+_PAYLOAD_ORDER: Final = "order of the payload's sets"
+_SORTED_SETS: Final = "sorted sets"
+_MAX_PAYLOAD_ORDER_BYTES: Final = 64 << 10
 
 _log: Final = logging.getLogger("anvilmq.worker")
 
@@ -76,6 +82,10 @@ class Run:
         self._moves = Moves(checkpoints)
         self.reach = self.replay.history.reach
         self._warnings: set[str] = set()
+        self._order_names: set[str] = set()
+        self._unsaved_orders: dict[str, Callable[[], bytes | None]] = {}
+        if not self.replay.history.has_progress:
+            self._save_order_later(_PAYLOAD_ORDER, self._describe_payload_order)
 
     @functools.cached_property
     def default_policy(self) -> types.JobPolicy:
@@ -256,7 +266,63 @@ class Run:
 
     def with_stable_sets(self, value: Any, value_type: Any) -> Any:
         """Fix the order of a saved value's sets, unless an earlier release has started the job."""
-        return set_order.stable(value, value_type) if self.replay.history.has_hashes else value
+        if not set_order.may_have_sets(value_type):
+            return value
+        if self.replay.history.has_hashes:
+            # A broker before 0.12 drops the hashes, so the next run would not sort the sets.
+            self._save_order_later(_SORTED_SETS, lambda: b"sorted")
+        elif self.replay.find(types.CHECKPOINT_KIND_PATCH, _SORTED_SETS) is None:
+            return value
+        return set_order.stable(value)
+
+    def with_first_order(self, payload: Any) -> Any:
+        """Give the payload's sets the order that they had in the job's first run."""
+        saved = self.replay.find(types.CHECKPOINT_KIND_PATCH, _PAYLOAD_ORDER)
+        if saved is None:
+            return payload
+        return set_order.restore(payload, msgspec.json.decode(saved.value))
+
+    def _describe_payload_order(self) -> bytes | None:
+        """Return the order of the payload's sets, if later runs need it."""
+        definition, delivery = self.attempt.definition, self.attempt.delivery
+        if not set_order.may_have_sets(definition.payload_type):
+            return None
+        # The handler may have changed its own copy. In one process, each copy has the same order.
+        try:
+            payload = _codec.decode(
+                delivery.data, delivery.content_type, definition.payload_type, definition.app.codec
+            )
+            orders = set_order.describe(payload)
+        except Exception:  # noqa: BLE001 - user code must not keep a finished step from being saved
+            return None
+        value = msgspec.json.encode(orders)
+        if all(len(order) <= 1 for order in orders) or len(value) > _MAX_PAYLOAD_ORDER_BYTES:
+            return None
+        return value
+
+    def _save_order_later(self, name: str, describe: Callable[[], bytes | None]) -> None:
+        """Save an order with the next outcome or wait, which is the first that can depend on it."""
+        is_saved = self.replay.find(types.CHECKPOINT_KIND_PATCH, name) is not None
+        if self.saves_outcomes and not is_saved and name not in self._order_names:
+            with self.lock:
+                self._order_names.add(name)
+                self._unsaved_orders[name] = describe
+
+    def _take_unsaved_orders(self) -> list[wire.StepResult]:
+        with self.lock:
+            unsaved = self._unsaved_orders
+            self._unsaved_orders = {}
+        return [
+            wire.StepResult(
+                job_id=self.attempt.job_id,
+                lease_token=self.attempt.token,
+                kind=types.CHECKPOINT_KIND_PATCH,
+                name=name,
+                value=value,
+            )
+            for name, describe in unsaved.items()
+            if (value := describe()) is not None
+        ]
 
     def read_omitted(self, step: str, attribute: str) -> None:
         """React to the handler reading a part of a step's exception that was not saved."""
@@ -295,6 +361,9 @@ class Run:
             self._annotate(wait)
             if not replay.cancelling:
                 self.transactions.check_suspension()
+        for order in self._take_unsaved_orders():
+            with replay.paused():
+                yield from self.save(order)
         yield from replay.park(wait)
         if replay.compensation is not None and not replay.compensation.turn:
             record = wire.StepResult(
@@ -309,9 +378,17 @@ class Run:
         attempt = self.attempt
         record.job_id, record.lease_token = attempt.job_id, attempt.token
         self._annotate(record)
+        orders = self._take_unsaved_orders() if self._unsaved_orders else None
         try:
             with attempt.calling():
-                return (yield attempt.reports.save_step(attempt, record)) or 0
+                if not orders:
+                    return (yield attempt.reports.save_step(attempt, record)) or 0
+                # All are sent before any wait, so that no other branch's outcome overtakes this.
+                order_replies = [attempt.reports.save_step(attempt, order) for order in orders]
+                reply = attempt.reports.save_step(attempt, record)
+                for order_reply in order_replies:  # noqa: UP028 - an iterator has no `send`
+                    yield order_reply
+                return (yield reply) or 0
         except errors.AnvilError as error:
             is_permanent = isinstance(error, PERMANENT_ERRORS)
             if is_permanent and record.kind == types.CHECKPOINT_KIND_UNSPECIFIED:

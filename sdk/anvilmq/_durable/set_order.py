@@ -3,15 +3,20 @@
 Python orders a set by the hashes of its members. The hash of a string differs between processes,
 and that of a task depends on its address. A loop over such a set would reach a new step before a
 saved one, and its job would be held although nothing has changed.
+
+The sets in a saved value are sorted. Those in the payload cannot be, because the payload is decoded
+before the job is known to be durable. The first run therefore saves the order that they happen to
+have, and later runs restore it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import copy
 import dataclasses
 import functools
 import operator
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
@@ -32,7 +37,41 @@ def _keeping_order(name: str) -> Callable[..., Any]:
     return method
 
 
-class _Sorted:
+class _Ordered:
+    """A set or frozen set whose `__iter__` has a fixed order."""
+
+    __slots__ = ()
+
+    def __repr__(self: Any) -> str:
+        return repr(set(self) if isinstance(self, set) else frozenset(self))
+
+    def __reduce__(self: Any) -> tuple[Any, ...]:
+        # A program without this package, or with another release of it, may load the pickle.
+        return set if isinstance(self, set) else frozenset, (list(self),)
+
+
+class _OrderedSet(_Ordered, set[Any]):
+    """A mutable set whose `pop` follows its order."""
+
+    __slots__ = ("_next_to_pop",)
+
+    def __init__(self, members: Iterable[Any] = ()) -> None:
+        super().__init__(members)
+        self._next_to_pop: list[Any] = []
+
+    def pop(self) -> Any:
+        while self:
+            # Sorting for each member would make a loop that empties the set quadratic.
+            if not self._next_to_pop:
+                self._next_to_pop = list(self)[::-1]
+            member = self._next_to_pop.pop()
+            if member in self:
+                self.remove(member)
+                return member
+        return super().pop()
+
+
+class _Sorted(_Ordered):
     """The methods that a sorted set and a sorted frozen set have in common."""
 
     __slots__ = ()
@@ -40,9 +79,10 @@ class _Sorted:
     def __iter__(self: Any) -> Iterator[Any]:
         return iter(sorted(super().__iter__(), key=repr))  # type: ignore[misc]
 
-    def __repr__(self: Any) -> str:
-        return repr(set(self) if isinstance(self, set) else frozenset(self))
+    def __deepcopy__(self: Any, memo: dict[int, Any]) -> Any:
+        return type(self)(copy.deepcopy(member, memo) for member in self)
 
+    __copy__ = _keeping_order("copy")
     copy = _keeping_order("copy")
     union = _keeping_order("union")
     intersection = _keeping_order("intersection")
@@ -58,28 +98,72 @@ class _Sorted:
     __rxor__ = _keeping_order("__rxor__")
 
 
-class _SortedSet(_Sorted, set[Any]):
+class _SortedSet(_Sorted, _OrderedSet):
     __slots__ = ()
-
-    def pop(self) -> Any:
-        if not self:
-            return super().pop()
-        member = min(set.__iter__(self), key=repr)
-        self.remove(member)
-        return member
 
 
 class _SortedFrozenSet(_Sorted, frozenset[Any]):
     __slots__ = ()
 
 
-def stable(value: Any, declared_type: Any) -> Any:
+class _Restored(_Ordered):
+    """A set with the order that it had in the job's first run. New members come last."""
+
+    ranks: dict[Any, int]
+
+    def __iter__(self: Any) -> Iterator[Any]:
+        members = super().__iter__()  # type: ignore[misc]
+        return iter(sorted(members, key=lambda member: self.ranks.get(member, len(self.ranks))))
+
+
+class _RestoredSet(_Restored, _OrderedSet):
+    pass
+
+
+class _RestoredFrozenSet(_Restored, frozenset[Any]):
+    pass
+
+
+def stable(value: Any) -> Any:
     """Replace each set in a newly decoded value by an equal one with a fixed order."""
+    return _replace_sets(value, _with_order, {})
+
+
+def describe(value: Any) -> list[list[int]]:
+    """Return the order of each set in a value, as the positions of its members when sorted."""
+    orders = []
+
+    def note_order(members: Any) -> Any:
+        positions = {member: index for index, member in enumerate(sorted(members, key=repr))}
+        orders.append([positions[member] for member in members])
+        return members
+
+    _replace_sets(value, note_order, {})
+    return orders
+
+
+def restore(value: Any, orders: list[list[int]]) -> Any:
+    """Give the sets in a newly decoded value the orders that `describe` returned."""
+    remaining = iter(orders)
+
+    def restore_order(members: Any) -> Any:
+        order = next(remaining, [])
+        # The payload or its type may have been changed since the first run.
+        if len(order) != len(members) or type(members) not in (set, frozenset):
+            return members
+        by_position = sorted(members, key=repr)
+        restored = _RestoredSet(members) if type(members) is set else _RestoredFrozenSet(members)
+        restored.ranks = {by_position[position]: rank for rank, position in enumerate(order)}
+        return restored
+
+    return _replace_sets(value, restore_order, {})
+
+
+def may_have_sets(declared_type: Any) -> bool:
     try:
-        has_sets = _has_sets(declared_type)
+        return _has_sets(declared_type)
     except TypeError:  # The metadata of an annotation need not be hashable.
-        has_sets = True
-    return _replace_sets(value, {}) if has_sets else value
+        return True
 
 
 @functools.lru_cache(maxsize=1_024)
@@ -96,11 +180,11 @@ def _has_sets(declared_type: Any) -> bool:
     return False
 
 
-def _replace_sets(value: Any, visited: dict[int, Any]) -> Any:
+def _replace_sets(value: Any, replace: Callable[[Any], Any], visited: dict[int, Any]) -> Any:
     if isinstance(value, set | frozenset):
-        return _with_order(value)
+        return replace(value)
     if isinstance(value, tuple):
-        items = [_replace_sets(item, visited) for item in value]
+        items = [_replace_sets(item, replace, visited) for item in value]
         if all(map(operator.is_, items, value, strict=True)):
             return value
         return tuple.__new__(type(value), items)
@@ -108,18 +192,18 @@ def _replace_sets(value: Any, visited: dict[int, Any]) -> Any:
         return value
     visited[id(value)] = value
     if isinstance(value, list):
-        value[:] = [_replace_sets(item, visited) for item in value]
+        value[:] = [_replace_sets(item, replace, visited) for item in value]
     elif isinstance(value, dict):
-        value.update({key: _replace_sets(item, visited) for key, item in value.items()})
+        value.update({key: _replace_sets(item, replace, visited) for key, item in value.items()})
     elif isinstance(value, msgspec.Struct):
         for name, item in msgspec.structs.asdict(value).items():
-            msgspec.structs.force_setattr(value, name, _replace_sets(item, visited))
+            msgspec.structs.force_setattr(value, name, _replace_sets(item, replace, visited))
     elif hasattr(type(value), "__pydantic_fields__") and hasattr(value, "__dict__"):
-        _replace_sets(vars(value), visited)
+        _replace_sets(vars(value), replace, visited)
     elif dataclasses.is_dataclass(type(value)):
         for field in dataclasses.fields(value):
             item = getattr(value, field.name, None)
-            if (replaced := _replace_sets(item, visited)) is not item:
+            if (replaced := _replace_sets(item, replace, visited)) is not item:
                 object.__setattr__(value, field.name, replaced)
     return value
 

@@ -30,7 +30,9 @@ def encode(
     """Return the data and the content type to save."""
     definition = run.attempt.definition
     subject = f"the result of step {name!r}"
-    encoder = _encoder(run.attempt.delivery.name, result_type, definition.strict)
+    # A job that an earlier release started keeps the rules that it began with.
+    rejects_changes = definition.strict and run.replay.history.has_hashes
+    encoder = _encoder(run.attempt.delivery.name, result_type, rejects_changes)
     try:
         data, content_type = encoder.encode(value, definition.app.codec)
     except errors.PayloadInvalid as error:
@@ -56,8 +58,8 @@ def encode(
 
 
 @functools.lru_cache(maxsize=1_024)
-def _encoder(job_name: str, result_type: Any, is_strict_handler: bool) -> CheckedEncoder:
-    role: Literal["step", "result"] = "step" if is_strict_handler else "result"
+def _encoder(job_name: str, result_type: Any, rejects_changes: bool) -> CheckedEncoder:
+    role: Literal["step", "result"] = "step" if rejects_changes else "result"
     return CheckedEncoder(role, f"a step of {job_name}", lambda: result_type, strict=False)
 
 

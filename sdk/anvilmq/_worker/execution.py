@@ -208,14 +208,12 @@ class AttemptExecutor:
     def _decode(self, attempt: Attempt, job: Job) -> object:
         delivery = attempt.delivery
         # A job's history applies even if the current code makes no durable call.
-        if (
-            delivery.starts > 1
-            and delivery.checkpoints
-            and (run := job._run).replay.history.has_progress  # noqa: SLF001
-        ):
-            return run.decode_again(
+        run = job._run if delivery.starts > 1 and delivery.checkpoints else None  # noqa: SLF001
+        if run is not None and run.replay.history.has_progress:
+            payload = run.decode_again(
                 "the payload", delivery.data, delivery.content_type, attempt.definition.payload_type
             )
+            return run.with_first_order(payload)
         try:
             value: object = _codec.decode(
                 delivery.data, delivery.content_type, attempt.definition.payload_type, self._codec
@@ -223,7 +221,7 @@ class AttemptExecutor:
         except errors.PayloadInvalid as error:
             attempt.payload_error = error
             raise
-        return value
+        return value if run is None else run.with_first_order(value)
 
     def _returned(self, attempt: Attempt, value: object) -> AttemptResult:
         if attempt.cause is not None and not attempt.can_succeed:

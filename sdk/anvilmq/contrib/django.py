@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterator
-from typing import Any, Final, Unpack, cast
+from typing import Any, Final, NamedTuple, Unpack
 
 import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -117,27 +117,79 @@ class DjangoMiddleware(Middleware):
 
     @contextlib.contextmanager
     def step_try(self, job: Job, name: str) -> Iterator[None]:
-        job._run.transactions.check_step(name, _prepare_step(), _open_transaction)  # noqa: SLF001
-        yield
+        transactions = job._run.transactions  # noqa: SLF001
+        connections = _prepare_step()
+        transactions.check_step(name, is_in_transaction=bool(connections))
+        with contextlib.ExitStack() as stack:
+            for connection in connections:
+                transactions.find_uncommitted_step = _uncommitted_step
+                stack.enter_context(_marking_writes(connection, name))
+            yield
 
     @contextlib.asynccontextmanager
     async def step_try_async(self, job: Job, name: str) -> AsyncIterator[None]:
-        open_transaction = await sync_to_async(_prepare_step)()
-        job._run.transactions.check_step(name, open_transaction)  # noqa: SLF001
+        connections = await sync_to_async(_prepare_step)()
+        job._run.transactions.check_step(name, is_in_transaction=bool(connections))  # noqa: SLF001
         yield
 
 
-def _prepare_step() -> object | None:
+def _prepare_step() -> list[Any]:
+    """Return this thread's connections that are in a transaction, other than a `TestCase`'s."""
     _close_broken_connections()
-    return _open_transaction()
+    return [
+        connection
+        for connection in db.connections.all(initialized_only=True)
+        if not all(map(_is_from_test_case, connection.atomic_blocks))
+    ]
 
 
-def _open_transaction() -> object | None:
-    """Return this thread's outermost `atomic` block, not counting those of a `TestCase`."""
+class _StepMarker(NamedTuple):
+    """A commit hook that does nothing. Django drops it when the step's transaction ends."""
+
+    step_name: str
+
+    def __call__(self) -> None:
+        pass
+
+
+_WRITE_COUNTERS: Final = {
+    "sqlite": "SELECT total_changes()",
+    "postgresql": "SELECT sum(n_tup_ins + n_tup_upd + n_tup_del) FROM pg_stat_xact_all_tables "
+    "WHERE current_setting('track_counts')::boolean",
+    "mysql": "SHOW SESSION STATUS WHERE Variable_name "
+    "REGEXP '^Com_(insert|update|delete|replace|load|call_procedure)'",
+}
+"""For each kind of database, a query whose result changes when the connection writes."""
+
+
+@contextlib.contextmanager
+def _marking_writes(connection: Any, step_name: str) -> Iterator[None]:
+    """Mark the open transaction if the step succeeds, unless it has certainly written nothing."""
+    writes_before = _count_writes(connection)
+    yield
+    if writes_before is None or _count_writes(connection) != writes_before:
+        connection.on_commit(_StepMarker(step_name))
+
+
+def _count_writes(connection: Any) -> list[Any] | None:
+    """Return the database's counts of this connection's writes, or None if they are unknown."""
+    query = _WRITE_COUNTERS.get(connection.vendor)
+    if query is None:
+        return None
+    try:
+        with connection.cursor() as cursor:
+            cursor.execute(query)
+            counts = [row[-1] for row in cursor.fetchall()]
+    except db.Error:  # The transaction is broken, which the handler's next query will report.
+        return None
+    return None if None in counts else counts
+
+
+def _uncommitted_step() -> str | None:
     for connection in db.connections.all(initialized_only=True):
-        for block in connection.atomic_blocks:
-            if not _is_from_test_case(block):
-                return cast("object", block)
+        for _savepoints, hook, _is_robust in connection.run_on_commit:
+            if isinstance(hook, _StepMarker):
+                return hook.step_name
     return None
 
 

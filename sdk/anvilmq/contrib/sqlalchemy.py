@@ -52,7 +52,7 @@ class SQLAlchemyMiddleware(Middleware):
 
     @contextlib.contextmanager
     def step_try(self, job: Job, name: str) -> Iterator[None]:
-        job._run.transactions.check_step(name, _open_transaction(), _open_transaction)  # noqa: SLF001
+        job._run.transactions.check_step(name, is_in_transaction=_is_in_transaction())  # noqa: SLF001
         yield
 
 
@@ -63,8 +63,8 @@ def _note_transaction(_session: Session, transaction: SessionTransaction) -> Non
         _BEGUN.set((*(earlier for earlier in begun if earlier.is_active), transaction))
 
 
-def _open_transaction() -> SessionTransaction | None:
-    return next((transaction for transaction in _BEGUN.get() or () if transaction.is_active), None)
+def _is_in_transaction() -> bool:
+    return any(transaction.is_active for transaction in _BEGUN.get() or ())
 
 
 class Outbox:

@@ -1,12 +1,15 @@
 """Loops whose items change their order or disappear between the runs of a durable handler."""
 
 import asyncio
+import copy
 import dataclasses
 import functools
 import itertools
 import pathlib
 import pickle
 import uuid
+from typing import ClassVar
+from unittest import mock
 
 import msgspec
 import pydantic
@@ -323,3 +326,142 @@ async def test_too_many_calls_name_the_alternative(shop):
         with pytest.raises(errors.JobFailed, match="Call one job for each batch of items"):
             await handle.result()
         assert sum((await shop.app.queue("pages").info()).counts.values()) == 999
+
+
+async def test_set_from_a_step_is_pickled_as_a_plain_set_and_copied_with_its_order(shop):
+    def readers() -> set[str]:
+        return set("hgfedcba")
+
+    async def announce(job: Job) -> None:
+        shop.effects.append(await job.step("readers", readers))
+
+    async with shop.started(announce):
+        (result,) = shop.effects
+    assert type(pickle.loads(pickle.dumps(result))) is set
+    assert list(copy.copy(result)) == list("abcdefgh")
+    assert list(copy.deepcopy(result)) == list("abcdefgh")
+
+
+@dataclasses.dataclass(frozen=True)
+class Reader:
+    """Its hash changes with `seed`, as that of a string does between processes."""
+
+    seed: ClassVar[int] = 1
+    printed: ClassVar[int] = 0
+    name: str
+
+    def __hash__(self):
+        return ord(self.name) * Reader.seed
+
+    def __repr__(self):
+        Reader.printed += 1
+        return self.name
+
+
+async def test_emptying_a_set_from_a_step_sorts_it_once(shop, monkeypatch):
+    def readers() -> set[Reader]:
+        return set(map(Reader, "abcdefgh"))
+
+    async def announce(job: Job) -> None:
+        unsent = await job.step("readers", readers)
+        monkeypatch.setattr(Reader, "printed", 0)
+        while unsent:
+            shop.effects.append(unsent.pop().name)
+
+    async with shop.started(announce):
+        assert (shop.effects, Reader.printed) == (list("abcdefgh"), 8)
+
+
+@pytest.mark.parametrize("kind", [set, frozenset])
+@pytest.mark.parametrize("begins_with_wait", [False, True])
+async def test_set_in_the_payload_keeps_the_order_of_the_first_run(
+    shop, monkeypatch, kind, begins_with_wait
+):
+    orders = []
+
+    async def announce(job: Job, audiences: dict[str, kind[Reader]]) -> None:
+        orders.append([reader.name for reader in audiences["all"]])
+        if begins_with_wait:
+            await job.sleep("before", "1s")
+        for reader in audiences["all"]:
+            await shop.step(job, reader.name)
+            await job.sleep(f"after-{reader.name}", "1s")
+
+    async with shop.started(announce, {"all": kind(map(Reader, "abcdefgh"))}) as handle:
+        for seed in range(3, 23, 2):
+            monkeypatch.setattr(Reader, "seed", seed)
+            await shop.env.advance("1s")
+        assert await handle.state() == "completed"
+    assert orders == [shop.effects] * len(orders)
+
+
+async def test_plain_job_gets_a_plain_set(shop):
+    async def announce(readers: set[str]) -> None:
+        shop.effects.append(type(readers))
+
+    async with shop.started(announce, {"a", "b"}):
+        assert shop.effects == [set]
+
+
+async def test_older_job_is_not_held_for_a_result_that_changes(shop):
+    def order_id() -> str | uuid.UUID:
+        return uuid.UUID(int=1)
+
+    async def ship(job: Job) -> None:
+        await job.wait_for_signal("go")
+        shop.effects.append(await job.step("order", order_id))
+
+    with saving_as_previous_release():
+        async with shop.started(ship) as handle:
+            assert await shop.resume(handle, 2) == ""
+            assert shop.effects == ["00000000-0000-0000-0000-000000000001"]
+
+
+async def test_set_from_a_step_keeps_its_order_on_a_broker_that_saves_no_hashes(shop):
+    def readers() -> set[Reader]:
+        return set(map(Reader, "abcdefgh"))
+
+    async def announce(job: Job) -> None:
+        for index, reader in enumerate(await job.step("readers", readers)):
+            await job.step(f"mail-{index}", shop.effects.append, reader.name)
+            await job.sleep(f"after-{index}", "1s")
+
+    with saving_as_previous_release(), mock.patch.object(Reader, "seed", -1):
+        async with shop.started(announce) as handle:
+            await shop.env.advance("10s")
+            assert (await handle.state(), shop.effects) == ("completed", list("abcdefgh"))
+
+
+async def test_step_is_saved_although_the_payload_has_since_become_invalid(shop):
+    class Offer(pydantic.BaseModel):
+        readers: set[str]
+
+        @pydantic.model_validator(mode="after")
+        def is_unsent(self) -> Offer:
+            if shop.effects:
+                raise ValueError("the offer has been sent")
+            return self
+
+    async def announce(job: Job, offer: Offer) -> None:
+        await shop.step(job, "send")
+
+    async with shop.started(announce, Offer(readers={"a", "b"})) as handle:
+        assert (await handle.state(), shop.effects) == ("completed", ["send"])
+
+
+async def test_paced_loop_is_continued_once_if_it_now_reads_its_rows_in_a_step(shop):
+    def unsent() -> list[str]:
+        return [row for row in "abcd" if row not in shop.effects]
+
+    async def announce(job: Job) -> None:
+        rows = unsent() if shop.version == 1 else await job.step("unsent", unsent)
+        for row in rows:
+            await shop.step(job, row)
+            await job.sleep(f"after-{row}", "1s")
+
+    async with shop.started(announce) as handle:
+        await shop.env.advance("5s")
+        shop.version = 2
+        await shop.continue_held(handle)
+        await shop.env.advance("5s")
+        assert (await handle.state(), shop.effects) == ("completed", list("abcd"))

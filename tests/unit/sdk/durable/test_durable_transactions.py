@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from anvilmq import Job
 from anvilmq.contrib.sqlalchemy import SQLAlchemyMiddleware
-from tests.unit.sdk.durable.deployment import Deployment
+from tests.unit.sdk.durable.deployment import Deployment, saving_as_previous_release
 
 ROOT = Path(__file__).parents[4]
 
@@ -49,6 +49,7 @@ def test_django_job_is_held_before_a_step_in_a_transaction(tmp_path, setting):
         ("inside one step", "worker"),
         ("inside one step", "test case"),
         ("around two steps", "older job"),
+        ("around a read and a sleep", "older job"),
     ],
 )
 def test_django_job_completes(tmp_path, shape, setting):
@@ -106,3 +107,17 @@ async def test_sqlalchemy_transactions_that_contain_no_step_are_allowed(shop, en
 
     async with shop.started(transfer) as handle:
         assert await handle.state() == "completed"
+
+
+async def test_older_sqlalchemy_job_may_suspend_in_a_transaction(shop, engine, caplog):
+    async def transfer(job: Job) -> None:
+        await job.sleep("clearing", "1s")
+        with Session(engine) as session, session.begin():
+            await shop.step(job, "balance")
+            await job.sleep("pause", "1s")
+
+    with saving_as_previous_release():
+        async with shop.started(transfer) as handle:
+            await shop.env.advance("1m")
+            assert (await handle.state(), shop.effects) == ("completed", ["balance"])
+    assert "step 'balance' is inside an open database transaction" in caplog.text
