@@ -14,6 +14,8 @@ from anvilmq.rate_limits import RateLimit
 from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 
+_DEFAULT_MAX_COMPLETED: Final = 1_000_000
+
 
 class QueueSettings(TypedDict, total=False):
     """The settings of a queue.
@@ -91,6 +93,11 @@ def to_message(settings: Mapping[str, Any]) -> pb.QueueConfig:
     return config
 
 
+def max_completed(config: pb.QueueConfig) -> int:
+    """Return how many completed jobs a queue keeps, or 0 if there is no limit."""
+    return config.max_completed if config.HasField("max_completed") else _DEFAULT_MAX_COMPLETED
+
+
 def from_message(config: pb.QueueConfig) -> QueueSettings:
     """Convert settings from protobuf."""
     settings = QueueSettings(
@@ -98,7 +105,7 @@ def from_message(config: pb.QueueConfig) -> QueueSettings:
         rate_limit=rate_limits.from_message(config.rate_limit),
         max_jobs=config.max_jobs,
         defaults=options.from_policy(config.defaults),
-        max_completed=config.max_completed,
+        max_completed=max_completed(config),
         max_failed=config.max_failed,
         group_concurrency=config.group_concurrency,
         group_rate_limit=rate_limits.from_message(config.group_rate_limit),

@@ -221,7 +221,7 @@ def key_held(job: Job, holder: JobRef) -> Rejection:
     )
 
 
-def custom_id_in_use(new: NewJob | Job, holder: JobRef | None) -> Rejection:
+def custom_id_in_use(new: NewJob, holder: JobRef | None) -> Rejection:
     """Reject a flow node whose custom ID belongs to an existing job, or to another node if `holder`
     is None.
     """
@@ -234,6 +234,17 @@ def custom_id_in_use(new: NewJob | Job, holder: JobRef | None) -> Rejection:
     message = f"custom ID {new.custom_id!r} is used in queue {new.queue!r} {remedy}"
     metadata = {"queue": new.queue, "custom_id": new.custom_id, "job_id": job_id}
     return Rejection("CUSTOM_ID_IN_USE", message, "custom_id", metadata)
+
+
+def custom_id_taken(failed: Job, holder: JobRef) -> Rejection:
+    """Reject the retry of an old failure whose custom ID now belongs to another job."""
+    job_id = ids.encode(holder.created_ms, holder.number)
+    message = (
+        f"custom ID {failed.custom_id!r} now belongs to job {job_id}, which may have done this "
+        "job's work; to retry this job anyway, delete that one first"
+    )
+    metadata = {"queue": failed.queue, "custom_id": failed.custom_id, "job_id": job_id}
+    return Rejection("CUSTOM_ID_IN_USE", message, metadata=metadata)
 
 
 def flow_not_found(ref: JobRef) -> Rejection:

@@ -204,10 +204,10 @@ def can_free_space(cache: Cache, db: Database, limits: Limits, now_ms: int) -> b
 def unwanted_old_failures(
     db: Database, source: Cache | Transaction, key: int, limit: int
 ) -> list[Row]:
-    """List the old failures under a (queue, state) key, if the queue now has its own retention."""
+    """List the old failures under a (queue, state) key, if the queue now sets their time."""
     if counter_of(key) != State.FAILED or not _has_pinned_jobs(source, key):
         return []
-    if source.rules(key).keeps_old_failures:
+    if source.rules(key).has_default_age(State.FAILED):
         return []
     return db.run("old_failures_in_queue", queue_of(key), limit)
 

@@ -266,7 +266,7 @@ async def _check_storage(
         sizes = f" ({detail})" if storage.database_bytes else ""
         remedy = (
             "Expand the volume, or delete jobs with `anvilmq queue clean` or `anvilmq job rm`. "
-            "Idempotency keys and the history of a schedule go only with their queue or scheduler."
+            "That leaves their idempotency keys until they expire, and the history of each schedule."
         )
         if storage.waiting_dead_letters:
             remedy += (
@@ -293,7 +293,10 @@ async def _check_storage(
         yield Finding("letters", "warning", detail, remedy)
     if storage.deleted_failure_count:
         age = time_text.short(info.now_at_ms - storage.first_deleted_failure_at_ms)
-        detail = f"old failed jobs that were deleted for space in the last {age}: {storage.deleted_failure_count:,}"
+        detail = (
+            f"old failed jobs that were deleted for space in the last {age}: "
+            f"{storage.deleted_failure_count:,}, from {', '.join(storage.deleted_failure_queues)}"
+        )
         remedy = (
             "Their work was not done. Review the remaining ones with `anvilmq job list --state "
             "failed`, and retry or delete them."

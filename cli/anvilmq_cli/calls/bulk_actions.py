@@ -23,6 +23,7 @@ SKIPPED: Final = "left"
 REMOVAL_OUTCOMES: Final = {"removed": "removed", SKIPPED: "skipped"}
 ALREADY_RETRIED: Final = "alreadyRetried"
 """The JSON output key for dead letters whose jobs do not run again. It is omitted if it is 0."""
+OLD_FAILURE: Final = "OLD_FAILURE"
 _TICK_REASONS: Final = frozenset({"TICK_COMPLETED", "TICK_HAS_OTHER_RUN"})
 """The reasons for which a filter leaves out a scheduled run, because another one does its work."""
 
@@ -94,8 +95,11 @@ class Report:
                 self.counts[self.success] += pages.result.changed - pages.result.already_retried
                 self.counts[ALREADY_RETRIED] += pages.result.already_retried
                 self.counts["signalled"] += pages.result.signalled
-                self.counts[skipped] += pages.result.skipped
+                # Old failures stay indefinitely, so they must not fail a script that runs daily.
+                self.counts[skipped] += pages.result.skipped - pages.result.old_failures
         for reason, message in sorted(pages.result.skip_reasons.items()):
+            if reason == OLD_FAILURE:
+                continue  # The preview has reported their number.
             if reason in _TICK_REASONS:
                 self.warn(f"skipping a job: {message} ({reason})")
             else:

@@ -22,6 +22,7 @@ from anvilmq_cli import exits
 from anvilmq_cli.calls import consent
 from anvilmq_cli.calls.bulk_actions import (
     ALREADY_RETRIED,
+    OLD_FAILURE,
     REMOVAL_OUTCOMES,
     SKIPPED,
     Report,
@@ -453,7 +454,7 @@ class ActionRunner:
         for reason, message in sorted(self._preview.skip_reasons.items()):
             # The warnings about runs have already explained those.
             is_explained = any(run.skip_reason == message for run in self._preview.runs)
-            if not is_explained:
+            if not is_explained and reason != OLD_FAILURE:
                 self._report.warn(f"skipping a job: {message} ({reason})")
         for warning in self._preview.warnings:
             self._report.warn(warning)

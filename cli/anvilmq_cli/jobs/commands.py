@@ -257,7 +257,7 @@ async def retry(
     a failure that its workflow has handled, such as an optional step of a completed flow, and a job
     whose durable handler ran steps after its failure, which may have undone earlier steps. It skips
     jobs that failed more than seven days ago too, unless they have an explicit retention. The exit
-    code is 4 if any job is skipped.
+    code is 4 if any other job is skipped.
 
     A job that you name by ID needs --force, or your confirmation on a terminal, if it has
     completed, ran steps after its failure, or lacks the child that failed it. A terminal also asks

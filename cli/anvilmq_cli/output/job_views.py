@@ -94,6 +94,8 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Group", job.group_id),
         ("Order key", str(job.order_key) if job.group_id else ""),
         ("Custom ID", job.custom_id),
+        ("Former custom ID", job.former_custom_id),
+        ("Retention", "ended; kept as an old failure" if job.is_old_failure else ""),
         ("Idempotency key", job.idempotency_key),
         ("Dedup ID", job.deduplication_id),
         ("Flow", _flow(job)),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq import rate_limits
+from anvilmq import queue_settings, rate_limits
 from anvilmq.tooling import health, proto_values, time_text
 from anvilmq_cli.output.job_views import policy_line
 from anvilmq_cli.output.printer import View
@@ -110,7 +110,7 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
         ("Max active", str(config.max_active or "")),
         ("Rate limit", _rate(config.rate_limit)),
         ("Max jobs", str(config.max_jobs or "")),
-        ("Max completed", str(config.max_completed or "unlimited")),
+        ("Max completed", str(queue_settings.max_completed(config) or "unlimited")),
         ("Max failed", str(config.max_failed or "")),
         ("Dead-letter queue", config.dead_letter_queue),
         ("Dead-letter job", config.dead_letter_job),

@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from anvilmq.queue_settings import max_completed
 from anvilmq.tooling import flow_steps, proto_values, run_times, schedule_text, time_text
 from anvilmq.tooling.pod_progress import handler_progress, pod_name
 from anvilmq_proto.v1 import types_pb2 as types
@@ -148,6 +149,7 @@ def percent(progress_json: str) -> float | None:
 state_name: Final = cache(partial(proto_values.enum_name, types.JobState))
 
 FILTERS: Final[dict[str, Callable[..., Any]]] = {
+    "max_completed": max_completed,
     "concurrency": flow_steps.describe_concurrency,
     "decision": flow_steps.describe_decision,
     "duration": duration,

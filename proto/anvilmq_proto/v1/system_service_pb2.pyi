@@ -157,7 +157,7 @@ class GetStorageInfoRequest(_message.Message):
     def __init__(self, skip_counts: _Optional[bool] = ...) -> None: ...
 
 class GetStorageInfoResponse(_message.Message):
-    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases", "replaced_database_bytes", "disk_full", "waiting_dead_letters", "old_failure_bytes", "deleted_failure_count", "first_deleted_failure_at_ms")
+    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases", "replaced_database_bytes", "disk_full", "waiting_dead_letters", "old_failure_bytes", "deleted_failure_count", "first_deleted_failure_at_ms", "deleted_failure_queues")
     class ReplacedDatabaseBytesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -189,6 +189,7 @@ class GetStorageInfoResponse(_message.Message):
     OLD_FAILURE_BYTES_FIELD_NUMBER: _ClassVar[int]
     DELETED_FAILURE_COUNT_FIELD_NUMBER: _ClassVar[int]
     FIRST_DELETED_FAILURE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FAILURE_QUEUES_FIELD_NUMBER: _ClassVar[int]
     database_bytes: int
     wal_bytes: int
     reclaimable_bytes: int
@@ -213,7 +214,8 @@ class GetStorageInfoResponse(_message.Message):
     old_failure_bytes: int
     deleted_failure_count: int
     first_deleted_failure_at_ms: int
-    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ..., replaced_database_bytes: _Optional[_Mapping[str, int]] = ..., disk_full: _Optional[bool] = ..., waiting_dead_letters: _Optional[int] = ..., old_failure_bytes: _Optional[int] = ..., deleted_failure_count: _Optional[int] = ..., first_deleted_failure_at_ms: _Optional[int] = ...) -> None: ...
+    deleted_failure_queues: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ..., replaced_database_bytes: _Optional[_Mapping[str, int]] = ..., disk_full: _Optional[bool] = ..., waiting_dead_letters: _Optional[int] = ..., old_failure_bytes: _Optional[int] = ..., deleted_failure_count: _Optional[int] = ..., first_deleted_failure_at_ms: _Optional[int] = ..., deleted_failure_queues: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CreateBackupRequest(_message.Message):
     __slots__ = ("label",)

@@ -166,12 +166,14 @@ def test_old_failures_that_were_deleted_for_space_are_reported(shell, broker, mo
 
     async def storage_info(*_):
         return GetStorageInfoResponse(
-            deleted_failure_count=1_200, first_deleted_failure_at_ms=first_at_ms
+            deleted_failure_count=1_200,
+            first_deleted_failure_at_ms=first_at_ms,
+            deleted_failure_queues=["mail", "payouts"],
         )
 
     monkeypatch.setattr(Admin, "get_storage_info", storage_info)
     assert problems(shell)["failures"] == (
-        "old failed jobs that were deleted for space in the last 2h: 1,200"
+        "old failed jobs that were deleted for space in the last 2h: 1,200, from mail, payouts"
     )
 
 

@@ -1,5 +1,7 @@
 """The `anvilmq queue` commands for settings, pauses and monitoring."""
 
+import re
+
 import pytest
 
 SPEC = """
@@ -153,4 +155,6 @@ def test_rejected_dead_letter_setting_is_named_as_in_the_file(shell, document, f
 def test_retention_time_keeps_the_default_count(shell, broker):
     broker.add()
     assert shell.run("queue set mail --retain-completed 7d").code == 0
-    assert config(shell)["maxCompleted"] == "1000000"
+    assert re.search(r"Max completed:? +1000000", shell.run("queue get mail").out)
+    exported = shell.run("queue get mail -o yaml").out
+    assert "unchanged" in shell.run("queue apply -", stdin=exported).out

@@ -189,7 +189,8 @@ class JobRecord(Value, frozen=True):
         state: The stored state. The reader must report a delayed job as waiting once it is due.
         lease_expires_at_ms: When the lease expires. The engine sets this.
         in_restart_grace: Whether a restart grace period extends the lease. The engine sets this.
-        is_old_failure: Whether the job is an old failure or is kept for one. Only GetJob sets this.
+        is_old_failure: Whether the job is an old failure or is kept for one.
+        former_custom_id: The custom ID of a finished job that no longer holds it.
         caused_by: The scheduled run that replaced this job, or the child that caused it to fail.
         node: The job's position in its flow, if it is part of one.
     """
@@ -244,6 +245,7 @@ class JobRecord(Value, frozen=True):
     pinned_spec_hashes: dict[str, str] | None = None
     in_restart_grace: bool = False
     is_old_failure: bool = False
+    former_custom_id: str = ""
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

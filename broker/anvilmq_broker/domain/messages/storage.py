@@ -57,6 +57,7 @@ class StorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=501):
     old_failure_bytes: int = 0
     deleted_failure_count: int = 0
     first_deleted_failure_at_ms: int = 0
+    deleted_failure_queues: tuple[str, ...] = ()
 
 
 class CreateBackup(msgspec.Struct, frozen=True, array_like=True, tag=502):

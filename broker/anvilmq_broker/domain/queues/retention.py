@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -58,6 +59,7 @@ MAX_OLD_FAILURE_BYTES: Final = 1 << 30
 _OLD_FAILURE_SHARE: Final = 20
 DELETED_FAILURES_MS: Final = 7 * _DAY
 """How long the deletion of old failures is reported."""
+_MAX_NAMED_QUEUES: Final = 100
 MAX_IDLE_QUEUES: Final = 100_000
 """A broker with more queues than this forgets those that have no jobs, keys or settings."""
 MAX_COUNT: Final = 100_000
@@ -135,20 +137,22 @@ DEFAULT: Final = QueueRules()
 
 
 class DeletedFailures(msgspec.Struct, frozen=True):
-    """How many old failures were deleted for space, and when. It is stored as JSON."""
+    """How many old failures were deleted for space, when and where. It is stored as JSON."""
 
     count: int = 0
     first_at_ms: int = 0
     last_at_ms: int = 0
+    queues: tuple[str, ...] = ()
 
     def as_of(self, now_ms: int) -> DeletedFailures:
         """Return the record, or an empty one if its last deletion is no longer reported."""
         return self if now_ms < self.last_at_ms + DELETED_FAILURES_MS else DeletedFailures()
 
-    def plus(self, count: int, now_ms: int) -> DeletedFailures:
+    def plus(self, count: int, queues: Iterable[str], now_ms: int) -> DeletedFailures:
         """Return the record after another deletion."""
         current = self.as_of(now_ms)
-        return DeletedFailures(current.count + count, current.first_at_ms or now_ms, now_ms)
+        names = tuple(dict.fromkeys([*current.queues, *sorted(queues)]))[:_MAX_NAMED_QUEUES]
+        return DeletedFailures(current.count + count, current.first_at_ms or now_ms, now_ms, names)
 
 
 def max_old_failure_bytes(volume_bytes: int | None) -> int:

@@ -141,6 +141,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         lease_expires_at_ms=record.lease_expires_at_ms,
         in_restart_grace=record.in_restart_grace,
         is_old_failure=record.is_old_failure,
+        former_custom_id=record.former_custom_id,
         worker_id=unscoped(record.worker_id),
         finish_reason=proto_enum(record.finish_reason),
         finish_message=record.finish_message,

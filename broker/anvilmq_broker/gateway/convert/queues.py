@@ -78,7 +78,9 @@ def _parse_defaults(defaults: types_pb2.JobPolicy) -> PolicyPatch:
 @lru_cache(maxsize=64)
 def _config_message(settings: QueueSettings, paused: bool) -> pb.QueueConfig:
     """Convert settings, which most queues share. The caller must not change the result."""
-    settings = replace(settings, max_completed=max_completed(settings))
+    # Beside a time, any count protects the jobs, so a client must not send the default back.
+    if settings.defaults.retain_completed_ms is None:
+        settings = replace(settings, max_completed=max_completed(settings))
     return pb.QueueConfig(
         rate_limit=rate_limit_message(settings.rate_limit),
         group_rate_limit=rate_limit_message(settings.group_rate_limit),

@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.jobs import (
     LogPage,
     Wait,
 )
-from anvilmq_broker.domain.state import State, WaitReason
+from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
@@ -36,7 +36,6 @@ from anvilmq_broker.store.rows import (
     checkpoint_rows,
     group_rows,
     job_rows,
-    old_failure_rows,
     template_uses,
 )
 
@@ -56,8 +55,6 @@ def get_jobs(
     )
     bodies = records.bodies_of(db, full) if full else {}
     attempts = records.attempts_of(db, with_history) if with_history else {}
-    unsuccessful = [job.number for job, _, _ in loaded if job.state > State.COMPLETED]
-    old_failures = old_failure_rows.among(db, cache, unsuccessful)
 
     def respond(query: GetJob) -> JobFound:
         job, labels, node = found[query.ref]
@@ -74,9 +71,8 @@ def get_jobs(
             attempts=attempts.get(job.number, []),
             node=node,
         )
-        if job.number in old_failures:
-            return JobFound(msgspec.structs.replace(response.job, is_old_failure=True))
-        return response
+        (record,) = records.mark_outlived(cache, db, [response.job])
+        return response if record is response.job else JobFound(record)
 
     return [
         respond(query) if query.ref in found else rejections.job_not_found(query.ref)

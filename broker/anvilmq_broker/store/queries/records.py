@@ -7,14 +7,17 @@ from collections.abc import Iterable
 from itertools import accumulate
 from typing import Any
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobRecord
 from anvilmq_broker.domain.queues import dead_letters
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.rows import job_rows, old_failure_rows
 
 
 def find_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
@@ -94,6 +97,27 @@ def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int)
         for job, _, node in load_jobs(cache, db, numbers)
     }
     return [by_number[number] for number in numbers]
+
+
+def mark_outlived(cache: Cache, db: Database, jobs: list[JobRecord]) -> list[JobRecord]:
+    """Mark the old failures, and report the custom IDs that jobs no longer hold as former ones.
+
+    Clients address a job by its custom ID, and would otherwise reach the job that has it now.
+    """
+    finished = [
+        job
+        for job in jobs
+        if job.finished_at_ms and (job.node is not None or job.state == State.FAILED)
+    ]
+    old = old_failure_rows.among(db, cache, [job.number for job in finished])
+    named = [job.number for job in finished if job.custom_id and job.number not in old]
+    freed = {number for (number,) in db.run_each("freed_custom_ids", named)} if named else set()
+    return [
+        replace(job, is_old_failure=job.number in old, custom_id="", former_custom_id=job.custom_id)
+        if job.number in old or job.number in freed
+        else job
+        for job in jobs
+    ]
 
 
 def load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, Node | None]]:

@@ -28,6 +28,7 @@ def count_rows(cache: Cache, db: Database, query: GetStorageInfo, now_ms: int) -
         old_failure_bytes=cache.old_failure_bytes,
         deleted_failure_count=deleted.count,
         first_deleted_failure_at_ms=deleted.first_at_ms,
+        deleted_failure_queues=deleted.queues,
     )
     if query.skip_counts:
         return info

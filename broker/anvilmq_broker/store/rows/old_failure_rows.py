@@ -39,7 +39,7 @@ def load_deleted(db: Database) -> DeletedFailures:
     return msgspec.json.decode(stored, type=DeletedFailures)
 
 
-def count_deleted(db: Database, count: int, now_ms: int) -> None:
+def count_deleted(db: Database, count: int, queues: Iterable[str], now_ms: int) -> None:
     """Add to the number of old failures that were deleted for space."""
-    record = load_deleted(db).plus(count, now_ms)
+    record = load_deleted(db).plus(count, queues, now_ms)
     db.run("set_deleted_failures", msgspec.json.encode(record).decode())

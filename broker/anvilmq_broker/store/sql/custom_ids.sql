@@ -27,3 +27,8 @@ UPDATE jobs SET custom_id_freed_at = :now_ms WHERE id IN (SELECT :id FROM rows);
 -- Make these jobs the holders of their custom IDs again.
 -- each: id int
 UPDATE jobs SET custom_id_freed_at = NULL WHERE id IN (SELECT :id FROM rows);
+
+-- name: freed_custom_ids
+-- Select the given jobs that have given up their custom IDs.
+-- each: id int
+SELECT id FROM jobs WHERE id IN (SELECT :id FROM rows) AND custom_id_freed_at + 0 IS NOT NULL;

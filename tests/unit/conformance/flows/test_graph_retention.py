@@ -145,7 +145,7 @@ def test_items_go_with_a_failed_root(store, removal):
     if removal == "request":
         store.send(DeleteJob(graph.ref))
     else:
-        store.send(bundles.configure(max_failed=100))  # The root would be an old failure.
+        store.send(bundles.configure(max_failed=100))  # Otherwise, the root is kept.
         wait(store, 4 * DAY + 1)
     assert store.store.counts() == {}
 

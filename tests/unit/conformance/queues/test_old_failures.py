@@ -97,13 +97,33 @@ def test_own_retention_still_removes_a_failed_job(store, options):
     [{"defaults": PolicyPatch(retain_failed_ms=7 * DAY)}, {"max_failed": 100}],
     ids=["time", "count"],
 )
-def test_queues_retention_also_removes_existing_old_failures(store, settings):
-    job = old_failure(store)
+def test_queues_retention_still_removes_a_failed_job(store, settings):
     store.send(bundles.configure(**settings))
+    assert not store.exists(old_failure(store))
+
+
+def test_new_time_of_the_queue_also_removes_existing_old_failures(store):
+    job = old_failure(store)
+    store.send(bundles.configure(defaults=PolicyPatch(retain_failed_ms=7 * DAY)))
     store.reopen()
     store.prune_all()
     assert not store.exists(job)
     assert deleted_count(store) == 0
+
+
+def test_new_count_of_the_queue_leaves_existing_old_failures(store):
+    job = old_failure(store)
+    store.send(bundles.configure(max_failed=100_000))
+    wait_days(store, 1)
+    assert store.exists(job)
+
+
+@rule("1.17")
+def test_custom_id_stays_free_when_the_queue_starts_to_keep_failures_forever(store):
+    job = old_failure(store, custom_id="payout-17")
+    store.send(bundles.configure(defaults=PolicyPatch(retain_failed_ms=retention.FOREVER_MS)))
+    store.prune_all()
+    assert store.add_one(custom_id="payout-17") != job
 
 
 def test_longer_retention_of_the_queue_makes_an_old_failure_ordinary_again(store):
@@ -123,8 +143,31 @@ def test_custom_id_is_free_after_seven_days(store):
     wait_days(store, 2)
     assert store.query(ListJobs(JobFilter(custom_id="payout-17"), 10)).jobs == []
     assert store.add_one(custom_id="payout-17") != job
-    (warning,) = store.send(RetryJob(job)).warnings
-    assert "custom ID 'payout-17' now belongs to job" in warning
+
+
+@rule("1.17")
+@pytest.mark.parametrize("retain_ms", [None, retention.FOREVER_MS])
+def test_listed_job_does_not_show_a_custom_id_that_leads_to_another_job(store, retain_ms):
+    job = old_failure(store, custom_id="payout-17")
+    store.send(bundles.configure(defaults=PolicyPatch(retain_failed_ms=retain_ms)))
+    store.prune_all()
+    (listed,) = store.query(ListJobs(JobFilter(states=[State.FAILED]), 10)).jobs
+    assert (listed.custom_id, listed.former_custom_id) == ("", "payout-17")
+    store.send(RetryJob(job))
+    assert store.job(job).custom_id == "payout-17"
+
+
+@rule("1.17")
+def test_retry_is_refused_while_another_job_has_the_custom_id(store):
+    job = old_failure(store, custom_id="payout-17")
+    other = old_failure(store, custom_id="payout-18")
+    holder = end(store, State.COMPLETED, custom_id="payout-17")
+    assert store.send(RetryJob(job)).reason == "CUSTOM_ID_IN_USE"
+    result = run_bulk(store, BulkAction.RETRY, states=[State.FAILED], include_old=True)
+    assert (result.changed, result.skipped) == (1, 1)
+    assert (store.state(job), store.state(other)) == (State.FAILED, State.WAITING)
+    store.send(DeleteJob(holder))
+    assert store.send(RetryJob(job)).state is State.WAITING
 
 
 @rule("1.17")
@@ -225,6 +268,7 @@ def test_oldest_failures_are_deleted_and_counted_beyond_the_limit(store):
     store.reopen()
     assert [store.exists(job) for job in jobs] == [False] * 3 + [True] * 3
     assert deleted_count(store) == 3
+    assert store.query(GetStorageInfo()).deleted_failure_queues == ("mail", "payouts")
     wait_days(store, 7)
     assert deleted_count(store) == 0
 

@@ -301,6 +301,16 @@ def test_new_run_uses_the_current_definition_and_does_not_count_toward_the_limit
     assert schedules.get().run_count == 1
 
 
+def test_repair_of_an_old_failure_uses_the_corrected_definition(schedules, store):
+    fail_hours(schedules, 1, limit=1)
+    schedules.define(job=new_job(data=b"corrected"), every_ms=HOUR, limit=1)
+    schedules.after(8 * DAY, 8 * DAY)
+    store.prune_all()
+    repair(schedules)
+    schedules.after(SECOND)
+    assert store.start().data == b"corrected"
+
+
 def test_marked_flows_outlive_the_limit_of_their_history(schedules, store):
     graphs.store_template(store, "nightly", graphs.step("load"))
     ticks = fail_hours(schedules, 2, job=None, flow=FlowTarget("nightly", history=(1, 2)))

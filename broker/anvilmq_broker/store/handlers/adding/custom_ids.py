@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from anvilmq_broker.domain import ids
+from anvilmq_broker.domain import ids, rejections
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import removed_jobs
-from anvilmq_broker.store.rows import lapsed_jobs
+from anvilmq_broker.store.rows import lapsed_jobs, old_failure_rows
 from anvilmq_broker.store.schema import count_key
 from anvilmq_broker.store.transaction import Transaction
 
@@ -62,6 +64,22 @@ def restore(tx: Transaction, retried: Sequence[Job]) -> None:
     numbers = sorted(number for key, number in claims.items() if key not in holders)
     if numbers:
         tx.db.run_each("hold_custom_ids", numbers)
+
+
+def conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
+    """Reject the retry of each old failure whose work has been added again under its custom ID."""
+    failed = [job for job in jobs if job.custom_id and job.state is State.FAILED]
+    old = old_failure_rows.among(tx.db, tx.staged, [job.number for job in failed])
+    failed = [job for job in failed if job.number in old]
+    if not failed:
+        return {}
+    holders = _look_up(tx, _stored_keys(tx, failed)).holders
+    rejected = {}
+    for job in failed:
+        holder = holders.get((job.queue, job.custom_id))
+        if holder is not None and holder.ref != job.ref:
+            rejected[job.number] = rejections.custom_id_taken(job, holder.ref)
+    return rejected
 
 
 def retry_warnings(tx: Transaction, repeated: Sequence[Job]) -> tuple[str, ...]:

@@ -55,9 +55,12 @@ def spare(tx: Transaction, rows: list[Row]) -> set[int]:
 
 
 def release(tx: Transaction, key: int, limit: int) -> None:
-    """Hand up to `limit` old failures back to their queue, if it now has its own retention."""
+    """Hand up to `limit` old failures back to their queue, if it now sets a time for them."""
     if rows := retention_timers.unwanted_old_failures(tx.db, tx, key, limit):
-        _unlist(tx, [number for (number,) in rows])
+        numbers = [number for (number,) in rows]
+        # An application may already rely on their custom IDs being free.
+        tx.db.run_each("free_custom_ids", numbers, tx.now_ms)
+        _unlist(tx, numbers)
 
 
 def excess_bytes(tx: Transaction) -> int:
@@ -81,9 +84,11 @@ def delete_oldest(tx: Transaction, wanted_bytes: int) -> Deleted:
         oldest.append(number)
     fitting = oldest[: deletion_sizes.count_fitting(tx, oldest, {})]
     _unlist(tx, fitting)
-    deleted = expired_jobs.delete_or_pin(tx, sorted(tx.db.run_each("pruning_rows", fitting)))
+    rows = sorted(tx.db.run_each("pruning_rows", fitting))
+    deleted = expired_jobs.delete_or_pin(tx, rows)
     if deleted.job_count:
-        old_failure_rows.count_deleted(tx.db, deleted.job_count, tx.now_ms)
+        queues = {tx.queue_name(queue_id) for _, is_needed, queue_id, *_ in rows if not is_needed}
+        old_failure_rows.count_deleted(tx.db, deleted.job_count, queues, tx.now_ms)
     return deleted._replace(is_partial=wanted_bytes > 0 or len(fitting) < len(oldest))
 
 

@@ -407,8 +407,8 @@ def keep_rejections(tx: Transaction, plan: Plan | Rejection) -> Plan | Rejection
 
 
 def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
-    """Return a rejection for each job that cannot regain its singleton key or deduplication ID."""
-    conflicts = receipts.key_conflicts(tx, jobs)
+    """Return a rejection for each job that cannot regain one of its keys or IDs."""
+    conflicts = custom_ids.conflicts(tx, jobs) | receipts.key_conflicts(tx, jobs)
     return conflicts | reservations.conflicts(
         tx, [job for job in jobs if job.number not in conflicts]
     )
