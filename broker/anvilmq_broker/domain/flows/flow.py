@@ -226,6 +226,17 @@ def dropped(parent: job.Job, children: int, context: job.Context) -> Step:
     return Step(clears, change.job, change)
 
 
+def on_required_child_removed(
+    parent: job.Job, child: job.Job, edge: Edge, context: job.Context
+) -> Step:
+    """Fail a parent whose unfinished FAIL_PARENT child is being deleted (rule 5.7)."""
+    if parent.cancel_requested:
+        return on_child_removed(parent, context)
+    message = f"{_describe_child(child, edge.key)} was removed before it finished"
+    change = lifecycle.fail_by_child(parent, child.ref, job.truncate_message(message), context)
+    return Step(ALL, change.job, change)
+
+
 def on_child_removed(parent: job.Job, context: job.Context) -> Step:
     """Update a parent after a pending child and its edge have been deleted (rule 5.7)."""
     step = dropped(parent, 1, context)
@@ -292,5 +303,9 @@ def fill_page(children: Iterable[Child], limit: int) -> ChildPage:
 def _failure_message(child: job.Job, key: str) -> str:
     outcome = "was cancelled" if child.state is State.CANCELLED else "failed"
     detail = f": {child.finish_message}" if child.finish_message else ""
-    message = f"child {key!r} ({child.queue}, {child.name}, {ids.encode(child.created_ms, child.number)}) {outcome}{detail}"
-    return job.truncate_message(message)
+    return job.truncate_message(f"{_describe_child(child, key)} {outcome}{detail}")
+
+
+def _describe_child(child: job.Job, key: str) -> str:
+    job_id = ids.encode(child.created_ms, child.number)
+    return f"child {key!r} ({child.queue}, {child.name}, {job_id})"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -55,12 +55,20 @@ class JobGraph:
                     self.held[parent.number, job.number] = True
                     self._set_pending(replace(parent, pending=parent.pending + 1))
 
-    def detach(self, jobs: Mapping[int, Job]) -> None:
-        """Stop the remaining parents from waiting for jobs about to be deleted (rule 5.7)."""
+    def detach(self, jobs: Mapping[int, Job], required: Container[int] = ()) -> None:
+        """Stop the remaining parents from waiting for jobs about to be deleted (rule 5.7).
+
+        The parents of the jobs in `required` fail instead of continuing without them.
+        """
         for job in jobs.values():
-            for parent, _ in self._parents(job, held=True):
-                if parent.number not in jobs:
-                    self._update_parent(flow.on_child_removed(parent, self._context), job)
+            for parent, edge in self._parents(job, held=True):
+                if parent.number in jobs:
+                    continue
+                if job.number in required:
+                    step = flow.on_required_child_removed(parent, job, edge, self._context)
+                else:
+                    step = flow.on_child_removed(parent, self._context)
+                self._update_parent(step, job)
 
     def _parents(self, child: Job, *, held: bool) -> Iterator[tuple[Job, flow.Edge]]:
         for parent, edge in self._edges.get(child.number, {}).items():

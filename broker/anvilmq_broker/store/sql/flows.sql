@@ -62,6 +62,12 @@ WITH RECURSIVE reached (parent_id, child_id, key, policy, held) AS (
 )
 SELECT parent_id, child_id, key, policy, held FROM reached;
 
+-- name: fail_parent_children
+-- Get the headers of those of the given children whose failure would fail a waiting parent.
+-- each: id int
+SELECT e.child_id, b.headers FROM rows CROSS JOIN edges AS e ON e.child_id = :id
+CROSS JOIN job_bodies AS b ON b.job_id = e.child_id WHERE e.policy = FAIL_PARENT AND e.held = 1;
+
 -- name: child_edges
 -- List the children of several jobs with their failure policy and state.
 -- params: page small

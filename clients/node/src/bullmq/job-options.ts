@@ -84,7 +84,7 @@ export interface JobsOptions extends Omit<client.JobsOptions, "removeOnComplete"
 
 /**
  * The header that stores a job's options as they were given, because workers read them back from
- * `job.opts`.
+ * `job.opts`. It also tells the broker that removing such a child does not fail its parent.
  */
 const OPTIONS_HEADER = "anvilmq-options";
 /** The header that stores a name that the broker does not accept, as JSON. */

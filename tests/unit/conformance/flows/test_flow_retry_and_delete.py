@@ -228,8 +228,8 @@ def test_number_of_a_deleted_job_is_not_reused(store: StoreDriver) -> None:
 
 
 @rule("5.3")
-@pytest.mark.parametrize("on_failure", list(ChildFailure))
-def test_deletion_does_not_trigger_the_failure_policy(
+@pytest.mark.parametrize("on_failure", sorted(set(ChildFailure) - {ChildFailure.FAIL_PARENT}))
+def test_deletion_triggers_no_other_policy_than_fail_parent(
     store: StoreDriver, on_failure: ChildFailure
 ) -> None:
     flow = add_flow(store, node("root", node("a", on_failure=on_failure), node("b")))

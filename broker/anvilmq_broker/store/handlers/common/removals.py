@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
+from typing import Final
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
@@ -22,8 +23,11 @@ from anvilmq_broker.store.handlers.common import (
     tick_outcomes,
 )
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import letter_rows, old_failure_rows
+from anvilmq_broker.store.rows import job_rows, letter_rows, old_failure_rows
 from anvilmq_broker.store.transaction import Transaction
+
+_BULLMQ_HEADER: Final = "anvilmq-options"
+"""The BullMQ layer gives this header to every job that has an option, such as a failure policy."""
 
 
 def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
@@ -39,7 +43,7 @@ def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
     deleted = subtrees.load(tx, [target]).jobs
     if (rejection := check(deleted, command.allowed, force=command.force)) is not None:
         return Applied(rejection, [])
-    effects = delete_all(tx, deleted) + protocol.administered("delete", deleted)
+    effects = delete_on_request(tx, deleted) + protocol.administered("delete", deleted)
     return Applied(DeletedJobs(len(deleted)), effects)
 
 
@@ -86,15 +90,34 @@ def find_blocked(
     return blocked
 
 
-def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
+def delete_on_request(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
+    """Delete jobs for a user, and fail the parents that must not run without them (rule 5.7)."""
+    # A graph applies its own rules to a removed step, and a caller gets an error from its call.
+    children = [
+        job.number
+        for job in jobs
+        if job.level > 1 and not (job.terminal or job.graph_flags or job.called)
+    ]
+    rows = tx.db.run_each("fail_parent_children", children) if children else []
+    # In BullMQ, a parent runs without a removed child, whatever that child's options are.
+    required = {
+        number
+        for number, headers in rows
+        if _BULLMQ_HEADER not in (job_rows.unpack_strings(headers) or ())
+    }
+    return delete_all(tx, jobs, required)
+
+
+def delete_all(tx: Transaction, jobs: Sequence[Job], required: Container[int] = ()) -> list[Effect]:
     """Delete jobs in any state. The list must include all of their descendants.
 
     Their logs and checkpoints may not fit in one transaction, so pruning passes delete those.
+    The parents of the jobs in `required` fail.
     """
     if not jobs:
         return []
     changes = saving.ChangeBuffer(tx, jobs)
-    changes.detach({job.number: job for job in jobs})
+    changes.detach({job.number: job for job in jobs}, required)
     effects = changes.write()
     unfinished = [job for job in jobs if not job.terminal]
     receipts.end_receipts(tx, unfinished)

@@ -200,7 +200,7 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
     removed: list[Job] = []
     while jobs:
         parents = _waiting_parents(tx, jobs, command.filter.queue) if command.remove_parents else []
-        effects += removals.delete_all(tx, jobs)
+        effects += removals.delete_on_request(tx, jobs)
         removed += jobs
         jobs = _released_subtrees(tx, command, parents)
     result = bulk_selection.batch_result(len(removed), trees, skipped, cursor)
