@@ -156,7 +156,7 @@ spec:
                       max:
                         type: integer
                         format: int64
-                        description: Maximum number of jobs that start in any period of windowSeconds. They are spaced evenly.
+                        description: Maximum number of jobs that start in any period of windowSeconds. All of them can start at once.
                         minimum: 1
                         maximum: 100000000
                       windowSeconds:

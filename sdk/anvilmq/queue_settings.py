@@ -34,8 +34,7 @@ class QueueSettings(TypedDict, total=False):
         max_failed: Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no
             limit.
         group_concurrency: Maximum number of running jobs per group. Defaults to 1.
-        group_rate_limit: Rate limit for each group, whose jobs then start at even intervals. None
-            removes the limit.
+        group_rate_limit: Rate limit for each group. None removes the limit.
         on_group_failure: Whether a group continues (the default) or halts after one of its jobs
             fails permanently.
         ordering_delay: How long a grouped job waits after the time in its `order_key`, so that late

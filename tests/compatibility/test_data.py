@@ -110,11 +110,9 @@ def test_groups_deduplication_and_policies_stay_in_effect(client):
     def names(queue):
         return [delivery["name"] for delivery in drain(client, queue)]
 
-    # The clock is frozen, so the group's rate limit holds its second job until it is changed.
-    assert names("groups") == ["earlier"]
-    faster = {"max": 100, "window_ms": 1000}
-    client.call("Queue/UpdateGroup", queue="groups", group_id="ordered", rate_limit=faster)
-    assert names("groups") == ["later"]
+    ordered = client.call("Queue/GetGroup", queue="groups", group_id="ordered")["group"]
+    assert int(ordered["rate_limit"]["max"]) == 50
+    assert names("groups") == ["earlier", "later"]
     client.call("Queue/ResumeGroup", queue="groups", group_id="paused")
     client.call("Queue/ResumeGroup", queue="groups", group_id="halted")
     assert sorted(names("groups")) == ["after-halt", "paused"]

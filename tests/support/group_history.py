@@ -45,7 +45,7 @@ class Pause:
 
 @dataclasses.dataclass(frozen=True)
 class Limits:
-    """The limit on active jobs, and an optional token bucket of `starts` per `window_s`."""
+    """The limit on active jobs, and an optional rate limit of `starts` per `window_s`."""
 
     concurrency: int = 1
     starts: int = 0

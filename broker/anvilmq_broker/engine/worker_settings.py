@@ -12,7 +12,7 @@ from anvilmq_broker.domain.commands import QueryResult
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.messages import workers
 from anvilmq_broker.domain.messages.jobs import GetJob, JobFound
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
 from anvilmq_broker.ipc import link

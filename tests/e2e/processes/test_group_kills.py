@@ -23,7 +23,7 @@ from anvilmq_broker.domain.messages.groups import PauseGroup, ResumeGroup, Updat
 from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import UpdateQueue
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.link import EngineLost
 from tests.support import bundles, thorough

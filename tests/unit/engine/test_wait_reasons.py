@@ -17,7 +17,7 @@ from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import GetQueue, UpdateQueue
 from anvilmq_broker.domain.messages.storage import SetMaintenance
 from anvilmq_broker.domain.messages.workers import Drained
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import TERMINAL, ChildFailure, State, WaitReason
 from anvilmq_broker.ipc.link import Backlog
 from anvilmq_broker.store.batch import SqlBatch

@@ -3,7 +3,7 @@
 import pytest
 
 from anvilmq_broker.domain.messages.groups import GetGroup, UpdateGroup
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.store.db.libsql import drivers
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from tests.support.bundles import QUEUE, complete, fail, new_job
@@ -81,15 +81,7 @@ def test_statements_do_not_grow_with_a_groups_concurrency():
     ],
 )
 def test_changing_settings_costs_the_same_with_1200_and_4000_groups(settings):
-    def statements(blocked):
-        # Token buckets are refilled at once, with one pass over the groups table.
-        return [
-            step
-            for step in settings_steps(blocked, **settings)
-            if step[0] != "refill_group_buckets"
-        ]
-
-    assert statements(1_200) == statements(4_000)
+    assert settings_steps(1_200, **settings) == settings_steps(4_000, **settings)
 
 
 def test_changing_concurrency_runs_the_same_statements_with_8_and_2000_groups():
@@ -105,3 +97,19 @@ def settings_steps(blocked, **settings):
     configure(store, **settings)
     store.store.stop()
     return recorder.recorded
+
+
+@rule("4.2")
+def test_limited_group_stores_under_800_bytes_and_is_deleted_after_its_window():
+    store, database = store_with_groups(1)
+    configure(store, group_rate_limit=RateLimit(100_000, 3_600_000))
+    for _ in range(250):
+        store.add(new_job(group_id="limited"))
+        store.settle(complete(store.start()))
+        store.clock.advance(20_000)
+    size = "SELECT length(recent_starts) FROM groups WHERE group_id = 'limited'"
+    assert 0 < database.execute(size)[0][0] < 800
+    store.clock.advance(3_600_000)
+    store.prune_all()
+    assert database.execute(size) == []
+    store.store.stop()

@@ -1,25 +1,13 @@
-"""The token buckets that versions before 0.11 stored keep limiting their queues and groups."""
+"""The token buckets that earlier versions stored keep limiting their queues and groups."""
 
-import sqlite3
-from contextlib import closing
-
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
-from anvilmq_broker.store.db.libsql import volume
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
+from anvilmq_broker.store.db.conversions import m0052_group_windows
 from tests.support.bundles import configure, new_job
 from tests.support.rules import rule
 from tests.support.upgrades import convert_old_rows
 
 LIMIT = RateLimit(10, 10_000)
 EMPTY_BUCKET = 100_000
-
-
-def store_empty_bucket(store, data_dir):
-    store.store.stop()
-    with closing(sqlite3.connect(data_dir / volume.DATABASE)) as connection, connection:
-        connection.execute(
-            "UPDATE groups SET rate_level = ?, rate_at = ?", (EMPTY_BUCKET, store.now_ms)
-        )
-    store.reopen()
 
 
 @rule("4.2")
@@ -42,12 +30,19 @@ def test_empty_bucket_of_a_queue_refills_as_it_would_have(store):
 
 
 @rule("4.2")
-def test_empty_bucket_of_a_group_delays_its_next_job_by_one_interval(store, data_dir):
-    store.send(configure(group_rate_limit=LIMIT, group_concurrency=9))
-    store.add(*[new_job(group_id="g")] * 5)
-    store.start()
-    store_empty_bucket(store, data_dir)
+def test_group_with_an_empty_bucket_keeps_its_pace_for_one_window(store):
+    store.send(configure(group_rate_limit=LIMIT, group_concurrency=99))
+    store.add(*[new_job(group_id="g")] * 30)
+    database = store.store.database
+    database.begin()
+    database.execute("UPDATE groups SET rate_level = ?, rate_at = ?", 10_000, store.now_ms)
+    database.execute("UPDATE jobs SET ready_at = ? WHERE ready_at > 0", store.now_ms + 1_000)
+    m0052_group_windows.convert(database)
+    database.commit()
+    store.reopen()
     for _ in range(2):
-        assert store.claim(9) == []
+        assert store.claim(30) == []
         store.clock.advance(1_000)
-        assert len(store.claim(9)) == 1
+        assert len(store.claim(30)) == 1
+    store.clock.advance(10_000)
+    assert len(store.claim(30)) == 10

@@ -8,7 +8,7 @@ import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.jobs import Wait
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 
 
 class GroupRecord(Value, frozen=True):

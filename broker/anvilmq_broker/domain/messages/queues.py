@@ -8,8 +8,8 @@ from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.common import Blocked, JobRef, Value
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.queues.sliding_window import Window
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import UpsertOutcome
 
 

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.attempts import (
 )
 from anvilmq_broker.domain.messages.common import LeaseRef, Value
 from anvilmq_broker.domain.messages.jobs import JobRecord
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 
 
 class ListWorkers(msgspec.Struct, frozen=True, array_like=True, tag=56):

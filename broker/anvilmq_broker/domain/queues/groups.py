@@ -12,7 +12,8 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain.messages.queues import QueueSettings
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
+from anvilmq_broker.domain.queues.sliding_window import Window
 
 MAX_CONCURRENCY: Final = 10_000
 
@@ -55,7 +56,7 @@ class Group(msgspec.Struct, gc=False):
         served_at: Together with `served_seq`, the back of the ready queue when the group last
             started a job.
         own_concurrency: Overrides the queue's setting, as `rate_max` and `rate_window_ms` do.
-        rate_level: Together with `rate_at`, the state of the token bucket.
+        recent_starts: The starts that count toward the rate limit, as in `Window.starts`.
     """
 
     settings: QueueSettings
@@ -71,14 +72,13 @@ class Group(msgspec.Struct, gc=False):
     state: int = 0
     served_at: int = 0
     served_seq: int = 0
-    rate_level: int = 0
-    rate_at: int = 0
     paused_at: int | None = None
     halted_at: int | None = None
     limited_until: int | None = None
     own_concurrency: int | None = None
     rate_max: int | None = None
     rate_window_ms: int | None = None
+    recent_starts: tuple[tuple[int, int], ...] = ()
 
     @property
     def concurrency(self) -> int:
@@ -92,37 +92,44 @@ class Group(msgspec.Struct, gc=False):
             else self.settings.group_rate_limit
         )
 
+    @property
+    def _window(self) -> Window:
+        return Window(self.rate_limit.window_ms, self.recent_starts)
+
     def due_at(self, run_at: int, order_key: int) -> int:
         return due_at(self.settings, run_at, order_key)
 
     def rate_limited_until(self) -> int:
         """Return when the rate limits allow the next start. The time may be in the past."""
         until = self.limited_until or 0
-        if self.rate_level and (limit := self.rate_limit).max:
-            return max(until, limit.next_token_at(self.rate_level, self.rate_at))
+        if self.recent_starts and (limit := self.rate_limit.max):
+            return max(until, self._window.next_start_at(limit))
         return until
 
     def allowance(self, now_ms: int) -> int:
-        """Return how many more jobs the group's concurrency limit and token bucket admit now."""
-        free, limit = self.concurrency - self.active, self.rate_limit
-        return min(free, limit.tokens(self.rate_level, self.rate_at, now_ms)) if limit.max else free
+        """Return how many more jobs the group's concurrency and rate limit admit now."""
+        free = self.concurrency - self.active
+        if limit := self.rate_limit.max:
+            return min(free, limit - self._window.count(now_ms))
+        return free
 
     def expires_at(self) -> int:
         """Return when an empty group can be forgotten without resetting a rate limit."""
-        limit = self.rate_limit
-        return max(
-            self.limited_until or 0,
-            limit.refilled_at(self.rate_level, self.rate_at) if limit.max else 0,
-        )
+        until = self.limited_until or 0
+        if self.recent_starts:
+            return max(until, self._window.last_start_ms + self.rate_limit.window_ms)
+        return until
 
     def record_starts(self, count: int, now_ms: int, seq: int) -> None:
-        """Use rate limit tokens and move the group to the back of the ready queue (rule 3.4)."""
+        """Count starts, and move the group to the back of the ready queue (rule 3.4)."""
         self.served_at, self.served_seq = now_ms, seq
-        if (limit := self.rate_limit).max:
-            self.rate_level, self.rate_at = (
-                limit.level_after(self.rate_level, self.rate_at, now_ms, count),
-                now_ms,
-            )
+        if self.rate_limit.max:
+            self.recent_starts = self._window.with_starts(count, now_ms).starts
+
+    def refund_start(self, started_ms: int) -> None:
+        """Stop counting an earlier start against the rate limit."""
+        if self.rate_limit.max:
+            self.recent_starts = self._window.without_start(started_ms).starts
 
     def evaluate(self, now_ms: int) -> tuple[GroupState, tuple[int, int] | None]:
         """Return the group's state, and the position that its next job must have in the ready

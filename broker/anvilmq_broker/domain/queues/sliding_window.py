@@ -1,4 +1,4 @@
-"""The record of recent starts behind a queue's rate limits (rule 4.2).
+"""The record of recent starts behind the rate limits of queues and groups (rule 4.2).
 
 Starts that are close together share one entry, which has the time of the latest. That bounds the
 record's size. It can delay a start by up to 1% of the window, but never allows one too early.

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.queues import token_bucket
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues import rate_limit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.gateway import validate
 from anvilmq_proto.v1 import types_pb2
 
 
 def parse_rate_limit(message: types_pb2.RateLimit, field: str) -> RateLimit:
     """Validate a rate limit. The window is ignored if `max` is 0, which means no limit."""
-    if not validate.number(message.max, f"{field}.max", 0, token_bucket.MAX_STARTS):
+    if not validate.number(message.max, f"{field}.max", 0, rate_limit.MAX_STARTS):
         return RateLimit()
     return RateLimit(
         message.max,
-        validate.number(message.window_ms, f"{field}.window_ms", 1, token_bucket.MAX_WINDOW_MS),
+        validate.number(message.window_ms, f"{field}.window_ms", 1, rate_limit.MAX_WINDOW_MS),
     )
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from anvilmq_broker.domain.messages import groups as messages
 from anvilmq_broker.domain.messages.common import Done
-from anvilmq_broker.domain.queues import groups, token_bucket
+from anvilmq_broker.domain.queues import groups, rate_limit
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.groups import group_message
@@ -78,7 +78,7 @@ async def rate_limit_group(
     context: Context, _call: Call, request: pb.RateLimitForRequest
 ) -> pb.RateLimitForResponse:
     """Handle a RateLimitFor request that names a group."""
-    duration_ms = validate.duration(request.duration_ms, "duration_ms", token_bucket.MAX_WINDOW_MS)
+    duration_ms = validate.duration(request.duration_ms, "duration_ms", rate_limit.MAX_WINDOW_MS)
     result = await context.submit(
         messages.LimitGroup(*_key(request), duration_ms), messages.LimitedGroup
     )

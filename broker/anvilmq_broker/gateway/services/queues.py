@@ -21,7 +21,7 @@ from anvilmq_broker.domain.messages.queues import (
     ResetQueue,
     UpdateQueue,
 )
-from anvilmq_broker.domain.queues.token_bucket import MAX_WINDOW_MS
+from anvilmq_broker.domain.queues.rate_limit import MAX_WINDOW_MS
 from anvilmq_broker.domain.state import UpsertOutcome
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth import access

@@ -5,22 +5,39 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+import msgspec
+
 from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.groups import Group
 from anvilmq_broker.store.db.protocol import Database
 
 _FIRST_STORED: Final = 8
 """Index of the first column of `get_groups` that comes from the `groups` table."""
+_decode_starts: Final = msgspec.msgpack.Decoder(list[tuple[int, int]]).decode
 
 
 def load(
     db: Database, queue_id: int, settings: QueueSettings, group_ids: Sequence[str]
 ) -> list[Group]:
     """Load groups with one statement. A group that has no row gets default values."""
-    return [
-        Group(settings, *(row[:_FIRST_STORED] if row[_FIRST_STORED] is None else row))
-        for row in db.run_each("get_groups", group_ids, queue_id)
-    ]
+    groups = []
+    for *fields, rate_at, packed_starts in db.run_each("get_groups", group_ids, queue_id):
+        has_row = fields[_FIRST_STORED] is not None
+        group = Group(settings, *(fields if has_row else fields[:_FIRST_STORED]))
+        if packed_starts:
+            ages = _decode_starts(packed_starts)
+            group.recent_starts = tuple((rate_at - age_ms, jobs) for age_ms, jobs in ages)
+        groups.append(group)
+    return groups
+
+
+def pack_starts(starts: Sequence[tuple[int, int]]) -> tuple[int, bytes]:
+    """Return the columns `rate_at` and `recent_starts` for at least one recent start.
+
+    The times are stored as ages at `rate_at`, so one statement can move them with the clock.
+    """
+    rate_at, _ = starts[-1]
+    return rate_at, msgspec.msgpack.encode([(rate_at - at_ms, jobs) for at_ms, jobs in starts])
 
 
 def scan(db: Database, queue_id: int, first: str, page: int) -> Iterator[tuple[str, int]]:

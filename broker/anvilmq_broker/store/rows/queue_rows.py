@@ -8,8 +8,8 @@ import msgspec
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueControls, QueueSettings
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.queues.sliding_window import Window
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.job_rows import unpack_policy_patch
 from anvilmq_broker.store.rows.scheduler_rows import decode_owner

@@ -26,8 +26,8 @@ SELECT
         WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
     ),
     h.id, coalesce(h.run_at, 0), coalesce(h.order_key, 0), q.id, q.ready_at, q.ready_seq,
-    g.members, g.state, g.served_at, g.served_seq, g.rate_level, g.rate_at, g.paused_at, g.halted_at, g.limited_until,
-    g.concurrency, g.rate_max, g.rate_window_ms
+    g.members, g.state, g.served_at, g.served_seq, g.paused_at, g.halted_at, g.limited_until,
+    g.concurrency, g.rate_max, g.rate_window_ms, g.rate_at, g.recent_starts
 FROM rows
 LEFT JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id
 LEFT JOIN jobs AS q ON q.queue_id = :queue_id AND q.group_id = :group_id AND q.ready_at IS NOT NULL
@@ -64,14 +64,14 @@ UPDATE jobs SET solo = 0 WHERE id IN (SELECT :id FROM rows) AND solo = 1;
 -- name: save_groups
 -- Save the columns that change as jobs are added, started and finished.
 -- params: queue_id small
--- rows: group_id text, members int, state small, served_at int, served_seq int, rate_level int, rate_at int
+-- rows: group_id text, members int, state small, served_at int, served_seq int, rate_at int, recent_starts blob
 -- rows: expires_at int
-INSERT INTO groups (queue_id, group_id, members, state, served_at, served_seq, rate_level, rate_at, expires_at)
-SELECT :queue_id, :group_id, :members, :state, :served_at, :served_seq, :rate_level, :rate_at, :expires_at
+INSERT INTO groups (queue_id, group_id, members, state, served_at, served_seq, rate_at, recent_starts, expires_at)
+SELECT :queue_id, :group_id, :members, :state, :served_at, :served_seq, :rate_at, :recent_starts, :expires_at
 FROM rows WHERE true
 ON CONFLICT (queue_id, group_id) DO UPDATE SET
     members = excluded.members, state = excluded.state, served_at = excluded.served_at, served_seq = excluded.served_seq,
-    rate_level = excluded.rate_level, rate_at = excluded.rate_at, expires_at = excluded.expires_at;
+    rate_at = excluded.rate_at, recent_starts = excluded.recent_starts, expires_at = excluded.expires_at;
 
 -- name: serve_serial_groups
 -- Record a start in each ready group that has no limits of its own, and return the groups with their new states.
@@ -101,12 +101,12 @@ RETURNING group_id;
 -- name: save_group_controls
 -- Save the columns that clients control. `halted_by` is ignored once `halted_at` is NULL.
 -- params: queue_id small, group_id text, paused_at int, halted_at int, limited_until int, concurrency small
--- params: rate_max int, rate_window_ms int, rate_level int
+-- params: rate_max int, rate_window_ms int
 INSERT INTO groups (queue_id, group_id, paused_at, limited_until, concurrency, rate_max, rate_window_ms)
 VALUES (:queue_id, :group_id, :paused_at, :limited_until, :concurrency, :rate_max, :rate_window_ms)
 ON CONFLICT (queue_id, group_id) DO UPDATE SET
     paused_at = :paused_at, halted_at = :halted_at, limited_until = :limited_until, concurrency = :concurrency,
-    rate_max = :rate_max, rate_window_ms = :rate_window_ms, rate_level = :rate_level, expires_at = NULL;
+    rate_max = :rate_max, rate_window_ms = :rate_window_ms, expires_at = NULL;
 
 -- name: halt_groups
 -- Halt the groups of failed jobs if their queue's failure policy is HALT (2). Return the newly halted groups.
@@ -139,12 +139,6 @@ DELETE FROM groups WHERE rowid IN (
 -- params: queue_id small, page small
 DELETE FROM groups WHERE rowid IN (SELECT rowid FROM groups WHERE queue_id = :queue_id AND members = 0 LIMIT :page)
 RETURNING state;
-
--- name: refill_group_buckets
--- Refill the token buckets of the groups that use their queue's rate limit, and let the empty groups expire.
--- params: queue_id small, now_ms int
-UPDATE groups SET rate_level = 0, expires_at = CASE WHEN expires_at IS NOT NULL THEN coalesce(limited_until, :now_ms) END
-WHERE queue_id = :queue_id AND rate_max IS NULL AND rate_level > 0;
 
 -- name: groups_with_active_between
 -- List the groups that are busy at the lower of two concurrency limits but not at the higher one.
@@ -199,7 +193,7 @@ SELECT id, total FROM group_counts WHERE id > 0 ORDER BY id;
 -- name: export_groups
 -- Export all groups.
 SELECT
-    queue_id, group_id, members, state, served_at, served_seq, rate_level, rate_at, paused_at, halted_at, halted_by,
+    queue_id, group_id, members, state, served_at, served_seq, recent_starts, rate_at, paused_at, halted_at, halted_by,
     limited_until, concurrency, rate_max, rate_window_ms, expires_at
 FROM groups ORDER BY queue_id, group_id;
 

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter, ListJobs, 
 from anvilmq_broker.domain.messages.long_calls import BulkAccepted, RunDeferred
 from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.messages.repairs import RepairOptions, RepairScheduler
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import progress

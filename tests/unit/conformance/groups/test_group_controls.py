@@ -12,10 +12,10 @@ from anvilmq_broker.domain.messages.groups import (
     UpdateGroup,
 )
 from anvilmq_broker.domain.messages.jobs import RetryJob
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.store.handlers.common import pins
-from tests.support.bundles import QUEUE, fail, new_job, policy
+from tests.support.bundles import QUEUE, complete, fail, new_job, policy
 from tests.support.rules import rule
 from tests.support.upgrades import convert_old_rows
 from tests.unit.conformance.grouping import HALT, configure, group, member, members, names, run_all
@@ -135,14 +135,14 @@ def test_own_concurrency_overrides_the_queue_until_it_is_cleared(store):
 
 
 @rule("3.5")
-def test_rate_limit_spaces_the_starts_evenly(store):
+def test_rate_limit_allows_its_whole_number_at_once(store):
     limit = UpdateGroup(QUEUE, "a", concurrency=9, rate_limit=RateLimit(2, 1_000))
     store.send(limit)
-    *_, last = store.add(*members("a1 a2 a3"))
-    assert names(store.claim(9)) == "a1"
+    *_, last = store.add(*members("a1 a2 a3 a4 a5"))
+    assert names(store.claim(9)) == "a1 a2"
     store.send(limit)
     store.reopen()
-    store.clock.advance(499)
+    store.clock.advance(999)
     assert store.claim(9) == []
     wait = store.job(last).wait
     assert (wait.reason, wait.by_group, wait.until_at_ms) == (
@@ -151,9 +151,35 @@ def test_rate_limit_spaces_the_starts_evenly(store):
         store.now_ms + 1,
     )
     store.clock.advance(1)
-    assert names(store.claim(9)) == "a2"
-    store.send(UpdateGroup(QUEUE, "a", rate_limit=RateLimit(1, 9_000)))
-    assert names(store.claim(9)) == "a3"
+    assert names(store.claim(9)) == "a3 a4"
+
+
+@rule("4.2")
+def test_recent_starts_count_toward_a_changed_limit(store):
+    configure(store, group_rate_limit=RateLimit(2, 1_000))
+    store.add(*members("a1 a2 a3 a4"))
+    assert run_all(store) == "a1 a2"
+    store.send(UpdateGroup(QUEUE, "a", rate_limit=RateLimit(3, 9_000)))
+    assert run_all(store) == "a3"
+    store.clock.advance(9_000)
+    assert run_all(store) == "a4"
+
+
+@rule("4.2")
+def test_group_reaches_its_limit_and_exceeds_it_in_no_window(store):
+    configure(store, group_rate_limit=RateLimit(200, 1_000), group_concurrency=2)
+    store.add(*[member("a")] * 700)
+    began_ms = store.now_ms
+    starts_ms = []
+    while store.now_ms < began_ms + 3_000:
+        if claimed := store.claim(2):
+            starts_ms += [store.now_ms] * len(claimed)
+            store.settle(*map(complete, claimed))
+        store.clock.advance(7)
+    assert len(starts_ms) >= 3 * 190
+    assert (
+        min(last - first for first, last in zip(starts_ms, starts_ms[200:], strict=False)) >= 1_000
+    )
 
 
 @rule("3.5")
@@ -214,7 +240,7 @@ def test_one_claim_respects_each_groups_limits(store):
     configure(store, group_concurrency=5)
     store.batch(
         UpdateGroup(QUEUE, "a", concurrency=3),
-        UpdateGroup(QUEUE, "b", rate_limit=RateLimit(4_000, 1_000)),
+        UpdateGroup(QUEUE, "b", rate_limit=RateLimit(4, 1_000)),
     )
     store.add(
         *members("a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 c2 c3"), member("c4", delay_ms=1), member("c5")

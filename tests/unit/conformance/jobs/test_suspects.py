@@ -4,7 +4,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.messages.attempts import LeaseOptions
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.last_starts import RESERVE_MS
 from anvilmq_broker.store.handlers.running import claims

@@ -7,7 +7,7 @@ import pytest
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.messages.queues import LimitQueue, UpdateQueue
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.store.queries import demand_queries
 from tests.support.bundles import QUEUE, complete, configure, new_job
 from tests.unit.engine.rig import Rig

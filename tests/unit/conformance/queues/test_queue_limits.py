@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.flows import AddFlows
 from anvilmq_broker.domain.messages.jobs import DeleteJob
 from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.messages.queues import LimitQueue, UpdateQueue
-from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import WaitReason
 from tests.support.bundles import (
     QUEUE,
@@ -239,7 +239,7 @@ def test_setting_the_clock_back_does_not_extend_a_rate_limit(store, limit):
     ("limit", "starts"),
     [
         ({"rate_limit": RateLimit(2, HOUR)}, 2),
-        ({"group_rate_limit": RateLimit(2, HOUR), "group_concurrency": 5}, 1),
+        ({"group_rate_limit": RateLimit(2, HOUR), "group_concurrency": 5}, 2),
     ],
     ids=["queue", "group"],
 )

@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.queues import (
     UpdateQueue,
 )
 from anvilmq_broker.domain.queues.limits import Limits
-from anvilmq_broker.domain.queues.token_bucket import MAX_STARTS, MAX_WINDOW_MS, RateLimit
+from anvilmq_broker.domain.queues.rate_limit import MAX_STARTS, MAX_WINDOW_MS, RateLimit
 from anvilmq_broker.domain.state import UpsertOutcome
 from tests.support.bundles import NO_BACKOFF, QUEUE, complete, configure, new_job, policy
 from tests.support.rules import rule

@@ -116,7 +116,7 @@ async def test_group_limit_is_never_exceeded_in_any_window(api, strict):
     for elapsed_ms in range(0, 1_001, 50):
         starts += [elapsed_ms] * len(await api.claim(9))
         await api.engine.advance(50)
-    assert starts == [0, 250, 500, 750, 1_000]
+    assert starts == [0, 0, 0, 0, 1_000, 1_000, 1_000, 1_000]
 
 
 @rule("4.3")

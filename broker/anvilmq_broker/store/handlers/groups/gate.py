@@ -74,10 +74,7 @@ def refund_starts(tx: Transaction, queue: Queue, jobs: Sequence[Job]) -> None:
         for group in group_rows.load(tx.db, queue.id, tx.controls(queue).settings, group_ids)
     }
     for job in jobs:
-        group = groups[job.group_id]
-        group.rate_level = group.rate_limit.level_without(
-            group.rate_level, job.started_at_ms, tx.now_ms
-        )
+        groups[job.group_id].refund_start(job.started_at_ms)
     _update(tx, queue, groups.values())
 
 
@@ -102,8 +99,6 @@ def apply_settings(
     The new settings must already be staged in `tx`.
     """
     rate_changed = after.group_rate_limit != before.group_rate_limit
-    if rate_changed:
-        tx.db.run("refill_group_buckets", queue.id, tx.now_ms)
     refresh(tx)
     if after.group_concurrency != before.group_concurrency:
         low, high = sorted((before.group_concurrency, after.group_concurrency))
@@ -270,9 +265,11 @@ class _Writes:
         if expires_at is not None and expires_at <= self._tx.now_ms:
             self._deleted.append((self._queue.id, group.group_id))
         else:
+            starts = group.recent_starts
+            rate_at, packed_starts = group_rows.pack_starts(starts) if starts else (0, None)
             self._saved.append((
-                group.group_id, group.members, int(state), group.served_at, group.served_seq, group.rate_level,
-                group.rate_at, expires_at,
+                group.group_id, group.members, int(state), group.served_at, group.served_seq,
+                rate_at, packed_starts, expires_at,
             ))  # fmt: skip
 
     def flush(self) -> None:

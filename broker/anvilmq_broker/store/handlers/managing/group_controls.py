@@ -41,17 +41,14 @@ def resume(tx: Transaction, command: messages.ResumeGroup) -> Applied:
 
 
 def update(tx: Transaction, command: messages.UpdateGroup) -> Applied:
-    """Change a group's limits. Only a different rate limit refills the token bucket."""
+    """Change a group's limits. Its recent starts count toward a new rate limit."""
     with _edit(tx, command.queue, command.group_id) as group:
         if command.concurrency is not None:
             group.own_concurrency = command.concurrency or None
         if (limit := command.rate_limit) is not None:
-            previous = group.rate_limit
             group.rate_max, group.rate_window_ms = (
                 (limit.max, limit.window_ms) if limit.max else (None, None)
             )
-            if group.rate_limit != previous:
-                group.rate_level = 0
     record = group_queries.to_record(
         tx.db, tx.get_or_create_queue(command.queue).id, group, tx.now_ms
     )
@@ -73,6 +70,6 @@ def _edit(tx: Transaction, queue_name: str, group_id: str) -> Iterator[Group]:
     yield group
     tx.db.run(
         "save_group_controls", queue.id, group_id, group.paused_at, group.halted_at, group.limited_until,
-        group.own_concurrency, group.rate_max, group.rate_window_ms, group.rate_level,
+        group.own_concurrency, group.rate_max, group.rate_window_ms,
     )  # fmt: skip
     tx.touch_group(queue.id, group_id)
