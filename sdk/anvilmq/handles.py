@@ -304,7 +304,10 @@ class Handle[R]:
 
     async def _cancel(self, client: Client, reason: str, force: bool) -> State:
         request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason, force=force)
-        return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
+        response = await client.call(job_service_pb2.CancelJobResponse, request)
+        for warning in response.warnings:
+            _log.warning("cancel_warning: job %s: %s", self.id, warning)
+        return state_of(response.state)
 
     async def _retry(
         self, client: Client, reset_attempts: bool, restart: bool, force: bool

@@ -434,6 +434,9 @@ def _blocked_job_warning(queue: Queue) -> Finding:
     if blocked.reason == "Held":
         explanation = f"Job {blocked.job_id} is held, because {blocked.message}"
         detail = f"at least one job is held: {queue.queue}"
+    elif blocked.reason == "TimedOut":
+        explanation = f"In job {blocked.job_id}, {blocked.message}."
+        detail = f"a timed-out handler blocks its group: {queue.queue}"
     else:
         explanation = f"Its worker reports {job_reasons.describe_blocked(blocked)}"
         detail = f"a running job is blocked: {queue.queue}"

@@ -91,7 +91,7 @@ class Action(NamedTuple):
     warnings: Callable[[Admin, str], Awaitable[Sequence[str]]] | None = None
 
 
-def cancel(reason: str, *, force: bool = False) -> Action:
+def cancel(reason: str, *, force: bool = False, warn: Callable[[str], None]) -> Action:
     """Return the action that cancels jobs."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
@@ -99,6 +99,8 @@ def cancel(reason: str, *, force: bool = False) -> Action:
         response = await admin.cancel_job(
             CancelJobRequest(job_id=job_id, reason=reason, force=force)
         )
+        for warning in response.warnings:
+            warn(f"warning: job {job_id}: {warning}")
         if response.signalled:
             return "signalled", 1  # The job is running, and its worker has been asked to stop.
         return "ended" if response.ended_before else "cancelled", 1

@@ -219,6 +219,9 @@ async def cancel(
     its lease expires. A durable handler that compensates runs again first. With filters, the
     command shows the number of matches and asks for confirmation.
 
+    If a handler has outlived its timeout and blocks a group, cancelling its job by ID frees the
+    group at once. That handler may still be running.
+
     \b
     anvilmq job cancel --queue mail --name newsletter --yes
     """
@@ -227,7 +230,12 @@ async def cancel(
     _require_ids_or_filters(job_ids, flags, "cancel")
     filters.require_not_terminal(flags)
     return await _run_action(
-        cli, actions.cancel(reason or "", force=force), job_ids, flags, ask=not yes, dry_run=dry_run
+        cli,
+        actions.cancel(reason or "", force=force, warn=cli.terminal.error),
+        job_ids,
+        flags,
+        ask=not yes,
+        dry_run=dry_run,
     )
 
 

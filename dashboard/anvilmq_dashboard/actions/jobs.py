@@ -83,7 +83,9 @@ async def _cancel(context: Context, job: types.Job) -> ActionResult:
         state = formats.state_name(response.state)
         reason = f"job {job.job_id} had already finished, and is {state}"
         return ActionResult(skipped=1, skip_reasons={"FINISHED": reason})
-    return ActionResult(signalled=1) if response.signalled else ActionResult(changed=1)
+    if response.signalled:
+        return ActionResult(signalled=1, warnings=list(response.warnings))
+    return ActionResult(changed=1, warnings=list(response.warnings))
 
 
 async def _delete(context: Context, job: types.Job) -> ActionResult:

@@ -61,6 +61,8 @@ async def _stop_job(context: Context, job_id: str) -> str:
     response = await context.admin.cancel_job(request)
     if response.ended_before:
         return "The job had already finished."
+    if response.warnings:
+        return f"Cancelled the job.{retries.warnings((), response.warnings)}"
     if response.signalled:
         return "Asked the job to stop without its compensation or clean-up."
     return "Cancelled the job without waiting for its compensation or clean-up."

@@ -332,14 +332,16 @@ class CancelJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., reason: _Optional[str] = ..., cascade: _Optional[bool] = ..., force: _Optional[bool] = ..., handler_removed: _Optional[bool] = ...) -> None: ...
 
 class CancelJobResponse(_message.Message):
-    __slots__ = ("state", "signalled", "ended_before")
+    __slots__ = ("state", "signalled", "ended_before", "warnings")
     STATE_FIELD_NUMBER: _ClassVar[int]
     SIGNALLED_FIELD_NUMBER: _ClassVar[int]
     ENDED_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     state: _types_pb2.JobState
     signalled: bool
     ended_before: bool
-    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: _Optional[bool] = ..., ended_before: _Optional[bool] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: _Optional[bool] = ..., ended_before: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryJobRequest(_message.Message):
     __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo", "restart", "force")

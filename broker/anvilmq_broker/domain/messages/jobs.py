@@ -47,6 +47,7 @@ class CancelledJob(msgspec.Struct, frozen=True, array_like=True, tag=108):
     state: State
     signalled: bool
     ended_before: bool = False
+    warnings: tuple[str, ...] = ()
 
 
 class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):

@@ -346,7 +346,10 @@ async def cancel_job(
     )
     result = await context.submit(command, CancelledJob, call.source)
     return pb.CancelJobResponse(
-        state=proto_enum(result.state), signalled=result.signalled, ended_before=result.ended_before
+        state=proto_enum(result.state),
+        signalled=result.signalled,
+        ended_before=result.ended_before,
+        warnings=result.warnings,
     )
 
 

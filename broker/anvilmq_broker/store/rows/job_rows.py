@@ -106,14 +106,11 @@ def job_flags(job: Job) -> int:
         bits |= (schema.COMPENSATES if job.compensates else 0) | (
             schema.COMPENSATING if job.compensating else 0
         )
+    if job.timed_out:
+        bits |= schema.TIMED_OUT
     if job.flow is None:
         return bits
-    return (
-        bits
-        | schema.NODE
-        | job.graph_flags << schema.GRAPH_SHIFT
-        | (schema.TIMED_OUT if job.timed_out else 0)
-    )
+    return bits | schema.NODE | job.graph_flags << schema.GRAPH_SHIFT
 
 
 def pack_backoff(own: backoff.Backoff) -> bytes | None:

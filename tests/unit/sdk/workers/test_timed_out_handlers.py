@@ -162,6 +162,30 @@ async def test_hung_handler_blocks_its_group_until_it_stops(harness):
     assert account.writes == ["trial", "paid"]
 
 
+@contextlib.asynccontextmanager
+async def blocked_group(harness):
+    """Yield an account whose first handler has outlived its timeout, and its second job."""
+    gate = Gate()
+    account = Account(harness, gate.wait)
+    async with harness.app.worker():
+        try:
+            await account.start(group_id="account-1")
+            paid = await account.set_plan.add("paid", group_id="account-1")
+            await gate.reached()
+            await account.advance(12)
+            yield account, paid
+        finally:
+            gate.open()
+
+
+async def test_cancelling_a_hung_job_by_its_id_frees_its_group_with_a_warning(harness, caplog):
+    async with blocked_group(harness) as (account, paid):
+        assert await account.trial.cancel() == "cancelled"
+        assert "its handler may still be running" in caplog.text
+        await account.wait_for(paid, "completed")
+        assert account.writes == ["paid"]
+
+
 class SlowProvider:
     """Blocks in a C function, which an exception from another thread would follow at once."""
 

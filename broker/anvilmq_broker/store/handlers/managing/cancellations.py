@@ -7,7 +7,7 @@ from typing import Final
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.flows import cleanup, graph, slots
-from anvilmq_broker.domain.jobs import lifecycle
+from anvilmq_broker.domain.jobs import execution, lifecycle
 from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, Job
 from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.common import JobRef
@@ -56,8 +56,27 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     )
     after = tx.load(command.ref) if effects else job
     assert after is not None
-    result = CancelledJob(after.state, signalled=not after.terminal, ended_before=job.terminal)
+    warnings: tuple[str, ...] = ()
+    if _blocks_group_after_timeout(after) and not command.handler_removed:
+        # The handler has already ignored its timeout, so asking it to stop would change nothing.
+        change = execution.time_out(after, tx.context)
+        effects += saving.save(tx, change)
+        after = change.job
+        warning = (
+            f"the job no longer blocks group {after.group_id!r}, but its handler may still be "
+            "running beside the group's next job; restart its worker to stop it"
+        )
+        warnings = (warning,)
+    result = CancelledJob(
+        after.state, signalled=not after.terminal, ended_before=job.terminal, warnings=warnings
+    )
     return Applied(result, effects)
+
+
+def _blocks_group_after_timeout(job: Job) -> bool:
+    """Return whether a cancelled job stays active only for a timed-out handler (rule 1.4)."""
+    is_overdue = job.token is not None and job.timed_out
+    return is_overdue and job.cancel_requested and bool(job.group_id)
 
 
 def cancel_calls(tx: Transaction) -> list[Effect]:

@@ -6,6 +6,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.jobs import execution, lifecycle
 from anvilmq_broker.domain.jobs.job import OWNER, Change, Context, Job
 from anvilmq_broker.domain.messages.common import Done, JobRef
@@ -169,4 +170,17 @@ def _postpone_timeouts(tx: Transaction, jobs: Mapping[int, Job], command: Reap) 
     stopping = {number: replace(jobs[number], timed_out=True) for number in sorted(numbers)}
     if stopping:
         saving.save_without_events(tx, [(jobs[number], job) for number, job in stopping.items()])
+    for job in stopping.values():
+        if job.group_id:
+            _report_blocked_group(tx, job)
     return stopping
+
+
+def _report_blocked_group(tx: Transaction, job: Job) -> None:
+    """Report a timed-out attempt as blocked, because only its handler limits its group's wait."""
+    message = (
+        f"the handler is still running after its timeout, and blocks group {job.group_id!r}. "
+        "Restart its worker, or free the group with "
+        f"`anvilmq job cancel {ids.encode(job.created_ms, job.number)}`"
+    )
+    tx.db.run("set_blocked", job.number, job.token, "TimedOut", message, tx.now_ms)
