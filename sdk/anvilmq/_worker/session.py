@@ -27,7 +27,7 @@ from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io, Reply
 from anvilmq._transport.silence import SilenceWatch
 from anvilmq._worker.frames import FrameBuffer, PendingSettlement
-from anvilmq._worker.leases import Lease, LeaseTable
+from anvilmq._worker.leases import RENEW_AT, Lease, LeaseTable
 from anvilmq._worker.outages import OutageTracker
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.quiet_streams import QuietStreamWatch
@@ -49,10 +49,11 @@ MAX_OPEN_TIMEOUT_S: Final = 40.0
 PING_EVERY_S: Final = 10.0
 """Ping interval to use if the broker does not specify one."""
 MISSED_PINGS: Final = 3
-RENEW_TIMED_OUT_EVERY_S: Final = 10.0
+RENEW_STOPPING_EVERY_S: Final = 10.0
 """In a group, the broker ends a timed-out attempt 30 seconds after its last renewal."""
 MAX_FRAME_BYTES: Final = 4 << 20
 _ROUND_TRIP_WEIGHT: Final = 1 / 8
+_LEASE_EXPIRED: Final = "the lease expired before it could be renewed"
 
 _CAUSES: Final = {
     wire.INTERRUPT_CAUSE_CANCEL_REQUESTED: Cause.CANCEL_REQUESTED,
@@ -164,6 +165,10 @@ class Session:
         self._to_renew: list[Lease[Attempt]] = []
         self._timed_out_leases: dict[str, Lease[Attempt]] = {}
         """The leases of timed-out attempts, until the broker knows that their handlers stopped."""
+        self._expired_in_groups: dict[str, Lease[Attempt]] = {}
+        """The leases of grouped jobs that expired here while their handlers were running. A broker
+        that was down still honours them, so they are renewed until the handlers stop (rule 3.6).
+        """
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
         self._timer_at = 0.0
@@ -393,9 +398,10 @@ class Session:
                 handlers=self._handler_limits.get(slots.pool_id),
                 max_stalled=slots.max_stalled,
             )
-        # Resume the timed-out leases too, because the broker is still waiting to hear that their
-        # handlers have ended.
-        for lease in (*self.leases.held(), *self._timed_out_leases.values()):
+        # Resume the leases of interrupted handlers too, because the broker must not run their jobs
+        # again before they have ended.
+        stopping = (*self._timed_out_leases.values(), *self._expired_in_groups.values())
+        for lease in (*self.leases.held(), *stopping):
             frame.open.resume.add(job_id=lease.job_id, lease_token=lease.token)
         return frame
 
@@ -518,6 +524,8 @@ class Session:
                 drop(pending.lease.token)
                 if self._timed_out_leases:
                     self._timed_out_leases.pop(pending.lease.token, None)
+                if self._expired_in_groups:
+                    self._expired_in_groups.pop(pending.lease.token, None)
         if not self.unsettled:
             self._all_settled.set()
 
@@ -528,6 +536,8 @@ class Session:
         if error.retry_after_ms:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
+        if self._expired_in_groups.pop(pending.lease.token, None) is not None:
+            return  # The loss of this lease has already been reported.
         if pending.settlement.timed_out:
             # The rejected message only reported that a timed-out handler has ended. The broker
             # records that, but also rejects it because the lease is over. Nothing needs resending.
@@ -568,6 +578,9 @@ class Session:
             if lease is not None and not lease.settling:
                 self._interrupt(lease, _cause(interrupt), interrupt.reason)
             elif _cause(interrupt) is Cause.LEASE_LOST:
+                expired = self._expired_in_groups.get(interrupt.lease_token)
+                if expired is not None and not expired.settling:
+                    del self._expired_in_groups[expired.token]
                 timed_out = self._timed_out_leases.get(interrupt.lease_token)
                 if timed_out is not None and not timed_out.settling:
                     self._listener.on_timeout_final(timed_out.owner, has_succeeded=False)
@@ -588,21 +601,25 @@ class Session:
             # `_report_stopped` needs the lease. If a new session omitted it, a broker that had
             # missed the timeout would run the job again without counting this attempt.
             self._timed_out_leases[lease.token] = lease
-            self._renew_timed_out(lease)
+            self._renew_until_stopped(lease)
         self._listener.on_interrupt(lease.owner, cause, text)
 
     def _discard_reports(self, token: str) -> None:
         self._buffer.forget(token)
         self._buffer.steps.fail(errors.LeaseLost(), token)
 
-    def _renew_timed_out(self, lease: Lease[Attempt]) -> None:
+    def _renew_until_stopped(self, lease: Lease[Attempt]) -> None:
         """Renew until the handler stops, which blocks its group and ends a restart grace period."""
         if lease.owner.finished or self.has_ended:
+            return
+        if lease.token not in self._timed_out_leases and lease.token not in self._expired_in_groups:
             return
         if self._is_open:
             self._to_renew.append(lease)
             self.wake()
-        self._clock.call_later(RENEW_TIMED_OUT_EVERY_S, lambda: self._renew_timed_out(lease))
+        # A restarted broker gives the lease its ordinary duration, which may be short.
+        delay_s = min(RENEW_STOPPING_EVERY_S, lease.lease_s * RENEW_AT)
+        self._clock.call_later(delay_s, lambda: self._renew_until_stopped(lease))
 
     def _record_lost(self, lease: Lease[Attempt]) -> None:
         self.leases_lost += 1
@@ -651,9 +668,27 @@ class Session:
             settlement = ending.settlement
             if settlement is not None and (lease := mark_settling(attempt.token)) is not None:
                 buffer_settlement(PendingSettlement(lease, settlement, ending.size))
+            elif attempt.token in self._expired_in_groups and attempt.finished:
+                self._release_expired(self._expired_in_groups[attempt.token])
             elif self._timed_out_leases and attempt.finished:
                 # If this attempt timed out, the broker is waiting to hear that its handler ended.
                 self._report_stopped(attempt, ending)
+
+    def _release_expired(self, lease: Lease[Attempt]) -> None:
+        """Let the group continue, now that the handler of an expired lease has ended."""
+        if lease.settling:
+            return
+        if self._stream is None:
+            del self._expired_in_groups[lease.token]  # The next session releases it by omission.
+            return
+        lease.settling = True
+        release = wire.Settlement(
+            job_id=lease.job_id,
+            lease_token=lease.token,
+            outcome=wire.SETTLE_OUTCOME_RELEASE,
+            reason=_LEASE_EXPIRED,
+        )
+        self._buffer.settle(PendingSettlement(lease, release, size=len(_LEASE_EXPIRED)))
 
     def _report_stopped(self, attempt: Attempt, ending: AttemptResult) -> None:
         """If this attempt had timed out, tell the broker once that its handler has now ended.
@@ -753,7 +788,10 @@ class Session:
         due = self.leases.due(now, connected=stream is not None and stream.opened)
         self._to_renew += due.renew
         for lease in due.expired:
-            self._interrupt(lease, Cause.LEASE_LOST, "the lease expired before it could be renewed")
+            if lease.owner.delivery.group_id and not lease.owner.finished:
+                self._expired_in_groups[lease.token] = lease
+                self._renew_until_stopped(lease)
+            self._interrupt(lease, Cause.LEASE_LOST, _LEASE_EXPIRED)
         for lease in due.timed_out:
             self._interrupt(
                 lease, Cause.ATTEMPT_TIMEOUT, "the attempt took longer than its attempt_timeout"

@@ -40,6 +40,7 @@ const PROBES = 2;
 /** The worker cannot know when its process will exit, so it keeps the whole restart grace period. */
 const CLOSING = { drain: {} };
 const JAMMED = `Several sessions in a row have stored no result, so the worker takes no more jobs. ${STREAM_LIMIT_REMEDY}`;
+const LEASE_EXPIRED = "the lease expired before it could be renewed";
 const NO_LEASE = { jobId: "none", leaseToken: "none" };
 
 export interface SessionOptions {
@@ -84,8 +85,11 @@ export class Session {
   maxFrameBytes = 4 << 20;
   readonly #settling: InFlight = new Map();
   readonly #renewing: InFlight = new Map();
-  /** Attempts that have timed out while their processors are still running. */
-  readonly #stopping = new Set<Attempt>();
+  /**
+   * The interrupted attempts whose leases are renewed until their processors stop. Each has timed
+   * out, or is in a group and has a lease that expired here. A broker that was down still honours it.
+   */
+  readonly #stopping = new Map<Attempt, "timedOut" | "expired">();
   readonly #pacing = new Pacing();
   readonly #silence: SilenceWatch;
   #unsent: Attempt[] = [];
@@ -188,10 +192,12 @@ export class Session {
    * Sends the attempt's outcome unless its lease was lost, and requests jobs for any free capacity.
    */
   settle(attempt: Attempt): void {
-    if (this.#stopping.delete(attempt)) {
+    const cause = this.#stopping.get(attempt);
+    if (cause) {
+      this.#stopping.delete(attempt);
       const isSuccess = attempt.settlement?.outcome === api.SettleOutcome.COMPLETE;
       if (isSuccess && attempt.maySucceedLate) this.held.set(attempt.leaseToken, attempt);
-      else this.#reportStopped(attempt);
+      else this.#reportStopped(attempt, cause === "timedOut");
     }
     if (this.held.has(attempt.leaseToken)) this.#unsent.push(attempt);
     this.#scheduleFlush();
@@ -225,7 +231,7 @@ export class Session {
     this.#openSentAt = performance.now();
     const supportsRestartGrace = this.options.renewsLeases;
     // The broker releases every lease that is missing from `resume`.
-    const resume = [...this.held.values(), ...this.#stopping];
+    const resume = [...this.held.values(), ...this.#stopping.keys()];
     this.#send({
       open: { ...this.options.opening, supportsRestartGrace, reportsStoppedHandlers: true, resume },
     });
@@ -246,11 +252,13 @@ export class Session {
   }
 
   /**
-   * A timed-out job stays active until this report. If it is lost, reconnecting has the same
+   * An interrupted job stays active until this report. If it is lost, reconnecting has the same
    * effect.
    */
-  #reportStopped({ jobId, leaseToken }: Attempt): void {
-    const settlements = [{ jobId, leaseToken, outcome: api.SettleOutcome.RELEASE, timedOut: true }];
+  #reportStopped({ jobId, leaseToken }: Attempt, timedOut: boolean): void {
+    const outcome = api.SettleOutcome.RELEASE;
+    const reason = timedOut ? undefined : LEASE_EXPIRED;
+    const settlements = [{ jobId, leaseToken, outcome, timedOut, reason }];
     if (this.#isOpen) this.#send({ settle: { seq: ++this.#seq, settlements } });
   }
 
@@ -502,7 +510,7 @@ export class Session {
       // After a lease has expired, the broker sends nothing more until a renewal or credit shows
       // that the worker is alive.
       if (cause === api.InterruptCause.LEASE_LOST) this.#send({ renew: { leases: [attempt] } });
-      if (cause === api.InterruptCause.ATTEMPT_TIMEOUT) this.#stopping.add(attempt);
+      if (cause === api.InterruptCause.ATTEMPT_TIMEOUT) this.#stopping.set(attempt, "timedOut");
       if (cause === api.InterruptCause.CANCEL_REQUESTED)
         attempt.interrupt("CANCEL_REQUESTED", reason);
       else this.#lose(attempt, api.InterruptCause[cause] ?? "LEASE_LOST", reason);
@@ -515,9 +523,12 @@ export class Session {
     this.listener.onLeaseLost(attempt);
   }
 
-  /** A renewal of a timed-out lease keeps its group blocked, and ends its restart grace period. */
-  #renewTimedOut(): void {
-    for (const leases of chunks([...this.#stopping])) this.#send({ renew: { leases } });
+  /** A renewal of such a lease keeps its group blocked, and ends its restart grace period. */
+  #renewStopping(now: number, isPingDue: boolean): void {
+    // A restarted broker gives the lease its ordinary duration, which may end before the next ping.
+    const due = [...this.#stopping.keys()].filter(({ renewAt }) => isPingDue || now >= renewAt);
+    for (const attempt of due) attempt.renewAt = now + attempt.delivery.leaseMs * RENEW_FRACTION;
+    for (const leases of chunks(due)) this.#send({ renew: { leases } });
   }
 
   /** One timer serves all leases, because most jobs finish long before they need a renewal. */
@@ -541,9 +552,10 @@ export class Session {
       const mayExpire = (!this.#isOpen || isSilent) && !attempt.isFinished;
       attempt.caller.givesUpAt = mayExpire ? attempt.expiresAt - FALLBACK_MS : Infinity;
       if (hasExpired && this.options.renewsLeases) {
-        this.#lose(attempt, "LEASE_LOST", "the lease expired before it could be renewed");
+        if (attempt.delivery.groupId) this.#stopping.set(attempt, "expired");
+        this.#lose(attempt, "LEASE_LOST", LEASE_EXPIRED);
       } else if (timesOutDuringRestart(attempt, now)) {
-        this.#stopping.add(attempt);
+        this.#stopping.set(attempt, "timedOut");
         this.#lose(attempt, "ATTEMPT_TIMEOUT", "the attempt took longer than its timeout");
       } else if (now >= attempt.renewAt) {
         due.push(attempt);
@@ -554,10 +566,10 @@ export class Session {
       this.#stream?.cancel(`the broker stopped responding. ${NO_RESPONSE_REMEDY}`);
     } else if (this.#isOpen) {
       this.#renew(due, now);
+      this.#renewStopping(now, now >= this.#pingAt);
       if (now >= this.#pingAt) {
         this.#pingAt = now + this.#pingEveryMs;
         this.#send({ ping: { atMs: Date.now() } });
-        this.#renewTimedOut();
       }
     }
     this.listener.onActivity();
