@@ -10,10 +10,12 @@ from anvilmq_broker.domain.messages.checkpoints import (
     SendSignal,
     Status,
 )
+from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.flows import MergeFlow
+from anvilmq_broker.domain.messages.groups import UpdateGroup
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.state import SettleOutcome
-from tests.support.bundles import complete, fail, lease
+from tests.support.bundles import complete, fail, lease, new_job
 from tests.support.trees import flat, node
 
 COMPENSATED_STEPS = (
@@ -98,3 +100,12 @@ def workload(store):
     store.clock.advance(1_000)
     store.settle(complete(store.start("durable")))
     yield "hold"
+    for places in (1, 2):
+        store.send(UpdateGroup("durable", "customer", concurrency=places))
+        store.add(*[new_job("durable", group_id="customer")] * places)
+        for running in store.claim(places, "durable"):
+            store.settle(suspend(running, sleep("nap", 5)))
+        store.clock.advance(5)
+        store.query(GetDemand("durable"))
+        store.settle(*map(complete, store.claim(places, "durable")))
+    yield "suspend in a group"

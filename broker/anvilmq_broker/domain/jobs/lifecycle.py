@@ -23,7 +23,7 @@ from anvilmq_broker.domain.jobs.transitions import (
 )
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.maintenance import Handover
-from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
+from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, SettleOutcome, State
 
 
 def unpark(job: Job, context: Context) -> Change | None:
@@ -211,6 +211,8 @@ def retry(
         attempt=attempts_used,
         stalled=0,
         past_starts=job.starts,
+        # A job that ended while it was suspended has given up its place in its group.
+        last_outcome=0 if job.last_outcome == SettleOutcome.SUSPEND else job.last_outcome,
         excused_starts=0,
         finished_at_ms=0,
         finish_reason=0,

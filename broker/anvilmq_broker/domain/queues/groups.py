@@ -1,13 +1,14 @@
 """The rules that decide whether and when a group's next job may start (rules 3.1 to 3.7).
 
-A group's head is its first waiting or delayed job, by order key and then by arrival. Only the head
+A group's head is its first waiting or delayed job, by order key and then by arrival. A suspended
+job is not a head: it keeps one of the group's places, and resumes in it. Only one job of a group
 can be in the ready queue, so a claim never examines a blocked group.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -46,10 +47,23 @@ def due_at(settings: QueueSettings, run_at: int, order_key: int) -> int:
     return max(run_at, order_key + delay_ms) if delay_ms else run_at
 
 
+QueueEntry = tuple[int, int, int]
+"""A job's number, followed by its `ready_at` and `ready_seq`."""
+
+
+class Member(NamedTuple):
+    """A job of a group that is waiting to start or to resume."""
+
+    number: int
+    due_at: int
+
+
 class Group(msgspec.Struct, gc=False):
     """A group's stored row, together with facts derived from its jobs.
 
     Attributes:
+        suspended: Number of jobs that have suspended and not started again.
+        resuming: The one among them that resumes next.
         queued: Number of the member that is in the ready queue, at position `queued_at` and
             `queued_seq`.
         members: Number of unfinished jobs.
@@ -62,6 +76,7 @@ class Group(msgspec.Struct, gc=False):
     settings: QueueSettings
     group_id: str
     active: int
+    suspended: int
     head: int | None
     head_run_at: int
     head_order_key: int
@@ -79,6 +94,7 @@ class Group(msgspec.Struct, gc=False):
     rate_max: int | None = None
     rate_window_ms: int | None = None
     recent_starts: tuple[tuple[int, int], ...] = ()
+    resuming: Member | None = None
 
     @property
     def concurrency(self) -> int:
@@ -93,11 +109,29 @@ class Group(msgspec.Struct, gc=False):
         )
 
     @property
+    def free_places(self) -> int:
+        """How many more jobs may be in progress. It is negative after the limit was lowered."""
+        return self.concurrency - self.active - self.suspended
+
+    @property
     def _window(self) -> Window:
         return Window(self.rate_limit.window_ms, self.recent_starts)
 
     def due_at(self, run_at: int, order_key: int) -> int:
         return due_at(self.settings, run_at, order_key)
+
+    def next_member(self) -> Member | None:
+        """Return the job that the group starts or resumes next, if it has one."""
+        if self.head is None:
+            return self.resuming
+        head = Member(self.head, self.due_at(self.head_run_at, self.head_order_key))
+        if self.resuming is None:
+            return head
+        # A job in progress goes first, unless that would delay the head.
+        head_starts_at = max(head.due_at, self.served_at, self.rate_limited_until())
+        if self.free_places > 0 and head_starts_at < self.resuming.due_at:
+            return head
+        return self.resuming
 
     def rate_limited_until(self) -> int:
         """Return when the rate limits allow the next start. The time may be in the past."""
@@ -107,7 +141,7 @@ class Group(msgspec.Struct, gc=False):
         return until
 
     def allowance(self, now_ms: int) -> int:
-        """Return how many more jobs the group's concurrency and rate limit admit now."""
+        """Return how many more jobs the group's limits let start or resume now."""
         free = self.concurrency - self.active
         if limit := self.rate_limit.max:
             return min(free, limit - self._window.count(now_ms))
@@ -131,21 +165,20 @@ class Group(msgspec.Struct, gc=False):
         if self.rate_limit.max:
             self.recent_starts = self._window.without_start(started_ms).starts
 
-    def evaluate(self, now_ms: int) -> tuple[GroupState, tuple[int, int] | None]:
-        """Return the group's state, and the position that its next job must have in the ready
-        queue, if any.
-        """
+    def evaluate(self, now_ms: int) -> tuple[GroupState, QueueEntry | None]:
+        """Return the group's state, and the entry that it must have in the ready queue, if any."""
         if self.halted_at is not None:
             return GroupState.HALTED, None
         if self.paused_at is not None:
             return GroupState.PAUSED, None
-        if self.head is None:
+        if self.head is None and self.resuming is None:
             exists = self.members or self.own_concurrency or self.rate_max
             return GroupState.NO_BACKLOG if exists else GroupState.EMPTY, None
         if self.active >= self.concurrency:
             return GroupState.BUSY, None
-        start_at = max(
-            self.due_at(self.head_run_at, self.head_order_key), self.rate_limited_until()
-        )
-        position = max((start_at, self.head), (self.served_at, self.served_seq))
-        return GroupState.DELAYED if start_at > now_ms else GroupState.READY, position
+        member = self.next_member()
+        assert member is not None
+        start_at = max(member.due_at, self.rate_limited_until())
+        ready_at, ready_seq = max((start_at, member.number), (self.served_at, self.served_seq))
+        state = GroupState.DELAYED if start_at > now_ms else GroupState.READY
+        return state, (member.number, ready_at, ready_seq)

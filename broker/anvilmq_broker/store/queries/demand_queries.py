@@ -68,8 +68,15 @@ def _count_runnable(cache: Cache, db: Database, queue: Queue, limit: int, now_ms
 
 
 def _count_behind_head(db: Database, queue_id: int, group: Group, limit: int, now_ms: int) -> int:
-    limit = min(limit, group.allowance(now_ms) - 1)
-    if limit <= 0:
+    """Count the jobs that a group can start besides the one that is in the ready queue."""
+    allowed = min(limit + 1, group.allowance(now_ms))
+    if allowed <= 1:
         return 0
-    members = db.run("members_behind_head", queue_id, group.group_id, limit)
-    return sum(1 for _ in takewhile(lambda member: group.due_at(*member) <= now_ms, members))
+    runnable = 0
+    if group.suspended:
+        runnable = db.scalar("woken_members", queue_id, group.group_id, now_ms, allowed)
+    if (places := min(allowed - runnable, group.free_places)) > 0:
+        members = db.run("first_members", queue_id, group.group_id, places)
+        due = takewhile(lambda member: group.due_at(*member) <= now_ms, members)
+        runnable += sum(1 for _ in due)
+    return max(0, runnable - 1)

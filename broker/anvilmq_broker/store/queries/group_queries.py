@@ -144,8 +144,8 @@ def _page(db: Database, queue_id: int, query: messages.ListGroups) -> tuple[list
 
 def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> messages.GroupRecord:
     head, wait, age_ms = head_of(db, group), None, 0
-    if head is not None:
-        due_at = group.due_at(group.head_run_at, group.head_order_key)
+    if head is not None and (member := group.next_member()) is not None:
+        due_at = member.due_at
         wait = explain(db, queue_id, group, head, due_at, now_ms) or Wait(
             WaitReason.NEXT, since_at_ms=due_at
         )
@@ -181,12 +181,12 @@ def explain(
             "group_active_job", queue_id, group.group_id
         )
         return Wait(WaitReason.GROUP_BUSY, JobRef(number, created_ms), worker_id, started_at)
-    if (head_due_at := group.due_at(group.head_run_at, group.head_order_key)) > now_ms:
+    if (first := group.next_member()) is not None and first.due_at > now_ms:
         return Wait(
             WaitReason.GROUP_BACKOFF,
             head_of(db, group),
             since_at_ms=due_at,
-            until_at_ms=head_due_at,
+            until_at_ms=first.due_at,
         )
     if (until := group.rate_limited_until()) > now_ms:
         return Wait(WaitReason.RATE_LIMITED, since_at_ms=due_at, until_at_ms=until, by_group=True)
@@ -194,9 +194,10 @@ def explain(
 
 
 def head_of(db: Database, group: Group) -> JobRef | None:
-    return (
-        None if group.head is None else JobRef(group.head, db.scalar("job_created_ms", group.head))
-    )
+    """Return the job that the group starts or resumes next."""
+    if (member := group.next_member()) is None:
+        return None
+    return JobRef(member.number, db.scalar("job_created_ms", member.number))
 
 
 def _halted_by(db: Database, queue_id: int, group: Group) -> JobRef | None:

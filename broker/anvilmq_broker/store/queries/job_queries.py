@@ -181,8 +181,11 @@ def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
         return Wait(WaitReason.GROUP_UPDATING, since_at_ms=due_at)
     head = records.find_job(cache, db, group_queries.head_of(db, group) or job.ref) or job
     ahead = _ahead(cache, db, head, now_ms)
-    position = (job.group_id, job.order_key, job.number)
-    ahead += db.scalar("group_members_before", queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
+    if head.number != job.number:
+        if head.number != group.head:  # A suspended job resumes first.
+            ahead = min(ahead + 1, view.MAX_JOBS_AHEAD)
+        position = (job.group_id, job.order_key, job.number)
+        ahead += db.scalar("group_members_before", queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
     return _with_suspects(
         cache, db, job, head, Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead)
     )

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from anvilmq_broker.domain.messages.queues import QueueSettings
-from anvilmq_broker.domain.queues.groups import Group
+from anvilmq_broker.domain.queues.groups import Group, Member
 from anvilmq_broker.store.db.protocol import Database
 
-_FIRST_STORED: Final = 8
+_FIRST_STORED: Final = 9
 """Index of the first column of `get_groups` that comes from the `groups` table."""
 _decode_starts: Final = msgspec.msgpack.Decoder(list[tuple[int, int]]).decode
 
@@ -19,16 +19,35 @@ _decode_starts: Final = msgspec.msgpack.Decoder(list[tuple[int, int]]).decode
 def load(
     db: Database, queue_id: int, settings: QueueSettings, group_ids: Sequence[str]
 ) -> list[Group]:
-    """Load groups with one statement. A group that has no row gets default values."""
+    """Load groups together. A group that has no row gets default values."""
     groups = []
+    with_suspended = {}
     for *fields, rate_at, packed_starts in db.run_each("get_groups", group_ids, queue_id):
         has_row = fields[_FIRST_STORED] is not None
         group = Group(settings, *(fields if has_row else fields[:_FIRST_STORED]))
         if packed_starts:
             ages = _decode_starts(packed_starts)
             group.recent_starts = tuple((rate_at - age_ms, jobs) for age_ms, jobs in ages)
+        if group.suspended:
+            with_suspended[group.group_id] = group
         groups.append(group)
+    if with_suspended:
+        _load_resuming(db, queue_id, with_suspended)
     return groups
+
+
+def _load_resuming(db: Database, queue_id: int, groups: Mapping[str, Group]) -> None:
+    """Find the suspended job that each group resumes next. With one place, that is in order."""
+    serial = [group_id for group_id, group in groups.items() if group.concurrency == 1]
+    concurrent = [group_id for group_id, group in groups.items() if group.concurrency > 1]
+    rows = []
+    if serial:
+        rows += db.run_each("first_ordered_suspended_jobs", serial, queue_id)
+    if concurrent:
+        rows += db.run_each("first_due_suspended_jobs", concurrent, queue_id)
+    for group_id, number, run_at, order_key in rows:
+        group = groups[group_id]
+        group.resuming = Member(number, group.due_at(run_at, order_key))
 
 
 def pack_starts(starts: Sequence[tuple[int, int]]) -> tuple[int, bytes]:

@@ -9,8 +9,16 @@ WHERE j.queue_id = :queue_id AND IS_INDEXED AND BUCKET = :bucket AND j.ready_at 
 AND g.members > 1 AND coalesce(nullif(g.concurrency, 0), :default_concurrency) > 1
 ORDER BY j.ready_at LIMIT :max_rows;
 
--- name: members_behind_head
--- Get the times that decide when the members after the head are due, in group order.
+-- name: woken_members
+-- Count the suspended jobs of a group that are due, up to a limit.
+-- params: queue_id small, group_id text, now_ms int, max_rows small
+SELECT count(*) FROM (
+    SELECT 1 FROM jobs INDEXED BY jobs_group_suspended
+    WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED AND run_at <= :now_ms LIMIT :max_rows
+);
+
+-- name: first_members
+-- Get the times that decide when a group's head and the members after it are due, in group order.
 -- params: queue_id small, group_id text, max_rows small
 SELECT run_at, order_key FROM jobs WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_HEAD
-ORDER BY order_key, id LIMIT :max_rows OFFSET 1;
+ORDER BY order_key, id LIMIT :max_rows;

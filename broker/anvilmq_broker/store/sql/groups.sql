@@ -25,6 +25,10 @@ SELECT
         SELECT count(*) FROM jobs INDEXED BY jobs_group_active
         WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
     ),
+    (
+        SELECT count(*) FROM jobs INDEXED BY jobs_group_suspended
+        WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED
+    ),
     h.id, coalesce(h.run_at, 0), coalesce(h.order_key, 0), q.id, q.ready_at, q.ready_seq,
     g.members, g.state, g.served_at, g.served_seq, g.paused_at, g.halted_at, g.limited_until,
     g.concurrency, g.rate_max, g.rate_window_ms, g.rate_at, g.recent_starts
@@ -35,6 +39,33 @@ LEFT JOIN jobs AS h ON h.id = (
     SELECT m.id FROM jobs AS m WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_HEAD
     ORDER BY m.order_key, m.id LIMIT 1
 );
+
+-- name: first_due_suspended_jobs
+-- Get the suspended job of each group that is due first.
+-- params: queue_id small
+-- each: group_id text
+SELECT j.group_id, j.id, j.run_at, j.order_key FROM rows CROSS JOIN jobs AS j ON j.id = (
+    SELECT m.id FROM jobs AS m INDEXED BY jobs_group_suspended
+    WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED ORDER BY m.run_at, m.id LIMIT 1
+);
+
+-- name: first_ordered_suspended_jobs
+-- Get the suspended job of each group that is first in the group's order.
+-- params: queue_id small
+-- each: group_id text
+SELECT j.group_id, j.id, j.run_at, j.order_key FROM rows CROSS JOIN jobs AS j ON j.id = (
+    SELECT min(id + 0) FROM jobs INDEXED BY jobs_group_suspended
+    WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED AND order_key = (
+        SELECT min(order_key + 0) FROM jobs INDEXED BY jobs_group_suspended
+        WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED
+    )
+);
+
+-- name: any_suspended_member
+-- Get a suspended job of any of a queue's groups.
+-- params: queue_id small
+SELECT id FROM jobs INDEXED BY jobs_group_suspended WHERE queue_id = :queue_id AND GROUP_SUSPENDED
+ORDER BY queue_id, group_id LIMIT 1;
 
 -- name: dequeue_heads
 -- Take jobs out of the ready queue. This must precede `enqueue_heads`, because uniqueness is checked row by row.
@@ -80,10 +111,13 @@ ON CONFLICT (queue_id, group_id) DO UPDATE SET
 -- pairs: group_id text, seq int
 INSERT INTO groups (queue_id, group_id, served_seq) SELECT :queue_id, :group_id, :seq FROM rows WHERE true
 ON CONFLICT (queue_id, group_id) DO UPDATE SET served_at = :now_ms, served_seq = excluded.served_seq, state = CASE
-    WHEN groups.members > 1 AND (
+    WHEN groups.members > 1 AND coalesce((
         SELECT m.id FROM jobs AS m WHERE m.queue_id = :queue_id AND m.group_id = groups.group_id AND GROUP_HEAD
         ORDER BY m.order_key, m.id LIMIT 1
-    ) IS NOT NULL THEN :busy ELSE :no_backlog END
+    ), (
+        SELECT m.id FROM jobs AS m INDEXED BY jobs_group_suspended
+        WHERE m.queue_id = :queue_id AND m.group_id = groups.group_id AND GROUP_SUSPENDED ORDER BY m.run_at, m.id LIMIT 1
+    )) IS NOT NULL THEN :busy ELSE :no_backlog END
 WHERE groups.state = :ready AND groups.concurrency IS NULL AND groups.rate_max IS NULL
 RETURNING group_id, state;
 
@@ -211,14 +245,33 @@ SELECT count(*) FROM (
 
 -- name: derived_group_head_misplaced
 -- Count the groups that have the wrong job in the ready queue, or none although one could start.
-SELECT count(*) FROM groups AS g CROSS JOIN queues AS q ON q.id = g.queue_id
-WHERE coalesce((SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND ready_at IS NOT NULL), 0)
-<> coalesce(CASE WHEN g.paused_at IS NULL AND g.halted_at IS NULL AND coalesce(g.concurrency, q.group_concurrency) > (
-    SELECT count(*) FROM jobs INDEXED BY jobs_group_active
-    WHERE queue_id = g.queue_id AND group_id = g.group_id AND state = ACTIVE
-) THEN (
-    SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND GROUP_HEAD ORDER BY order_key, id LIMIT 1
-) END, 0);
+SELECT count(*) FROM (
+    SELECT
+        CASE WHEN g.paused_at IS NULL AND g.halted_at IS NULL THEN coalesce(g.concurrency, q.group_concurrency) - (
+            SELECT count(*) FROM jobs INDEXED BY jobs_group_active
+            WHERE queue_id = g.queue_id AND group_id = g.group_id AND state = ACTIVE
+        ) ELSE 0 END AS inactive_places,
+        (
+            SELECT count(*) FROM jobs INDEXED BY jobs_group_suspended
+            WHERE queue_id = g.queue_id AND group_id = g.group_id AND GROUP_SUSPENDED
+        ) AS suspended,
+        (
+            SELECT count(*) FROM jobs INDEXED BY jobs_group_suspended
+            WHERE queue_id = g.queue_id AND group_id = g.group_id AND GROUP_SUSPENDED AND ready_at IS NOT NULL
+        ) AS queued_suspended,
+        coalesce((
+            SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND ready_at IS NOT NULL
+        ), 0) AS queued,
+        coalesce((
+            SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND GROUP_HEAD
+            ORDER BY order_key, id LIMIT 1
+        ), 0) AS head
+    FROM groups AS g CROSS JOIN queues AS q ON q.id = g.queue_id
+) AS s WHERE NOT CASE
+    WHEN inactive_places <= 0 THEN queued = 0
+    WHEN suspended = 0 THEN queued = head
+    ELSE queued_suspended = 1 OR (queued > 0 AND queued = head AND inactive_places > suspended)
+END;
 
 -- name: awaited_groups
 -- List the groups in which the calls of each group's holder have jobs that are not running. `tag` is passed through.

@@ -47,8 +47,10 @@ def test_changing_settings_matches_evaluating_each_group(store, seed):
         }
         configure(store, **settings)
         for group in group_rows.load(store.store.database, 1, QueueSettings(**settings), GROUP_IDS):
-            state, position = group.evaluate(store.now_ms)
-            assert (group.queued_at, group.queued_seq) == (position or (None, None))
+            state, entry = group.evaluate(store.now_ms)
+            assert (group.queued, group.queued_at, group.queued_seq) == (
+                entry or (None, None, None)
+            )
             if group.settings.ordering_delay_ms != previous_delay:
                 assert group.state == state
 

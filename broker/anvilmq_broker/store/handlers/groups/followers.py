@@ -24,10 +24,7 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
     groups = group_rows.load(
         tx.db, queue.id, tx.controls(queue).settings, [h.group_id for h in heads if h.group_id]
     )
-    # How many followers each group may start, after its head has taken one place.
-    spare = {
-        group.group_id: count for group in groups if (count := group.allowance(tx.now_ms) - 1) > 0
-    }
+    spare = {group.group_id: count for group in groups if (count := _spare(group, tx.now_ms)) > 0}
     if not spare:
         return []
     even_share = (limit + len(spare) - 1) // len(spare)  # The division rounds up.
@@ -50,6 +47,13 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
         # index allows only one active solo job per group, so clear the flag.
         tx.db.run_each("clear_solo", [row.number for row in followers])
     return followers
+
+
+def _spare(group: Group, now_ms: int) -> int:
+    """Return how many followers a group may start, after its head has taken one place."""
+    if group.queued != group.head:
+        return 0  # A suspended job resumes first, and the head is queued after that.
+    return min(group.allowance(now_ms), group.free_places) - 1
 
 
 def _startable(

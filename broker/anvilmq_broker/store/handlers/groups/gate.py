@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import events
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.queues import QueueSettings
-from anvilmq_broker.domain.queues.groups import Group, GroupState
+from anvilmq_broker.domain.queues.groups import Group, GroupState, QueueEntry
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Row
@@ -100,13 +100,16 @@ def apply_settings(
     """
     rate_changed = after.group_rate_limit != before.group_rate_limit
     refresh(tx)
+    affects_suspended = False
     if after.group_concurrency != before.group_concurrency:
         low, high = sorted((before.group_concurrency, after.group_concurrency))
         # Only a group that is full under one limit but not under the other can change its state.
         affected_groups = tx.db.run("groups_with_active_between", queue.id, low, high)
         _recompute_pages(tx, queue, affected_groups)
+        # Suspended jobs also take places, but may be too many for one transaction.
+        affects_suspended = bool(tx.db.run("any_suspended_member", queue.id))
     timing_changed = rate_changed or after.ordering_delay_ms != before.ordering_delay_ms
-    if timing_changed and tx.has_groups(queue.id):
+    if (timing_changed or affects_suspended) and tx.has_groups(queue.id):
         recompute_all(tx, queue)
 
 
@@ -226,10 +229,11 @@ def _update(tx: Transaction, queue: Queue, groups: Iterable[Group]) -> bool:
     """Evaluate and save loaded groups, and return whether any of them queued its next job."""
     now, writes, held = tx.now_ms, _Writes(tx, queue), tx.staged.deferred.held_groups
     for group in groups:
-        state, position = group.evaluate(now)
-        if held and position and (queue.name, group.group_id) in held:
-            state, position = GroupState.DELAYED, (_HELD_UNTIL_MS, position[1])
-        writes.place_head(group, position)
+        state, entry = group.evaluate(now)
+        if held and entry and (queue.name, group.group_id) in held:
+            number, _, ready_seq = entry
+            state, entry = GroupState.DELAYED, (number, _HELD_UNTIL_MS, ready_seq)
+        writes.place_head(group, entry)
         writes.save(group, state)
     writes.flush()
     return writes.earliest != NEVER
@@ -248,14 +252,14 @@ class _Writes:
         self._count_changes = [0] * len(GroupState)
         self.earliest = NEVER
 
-    def place_head(self, group: Group, position: tuple[int, int] | None) -> None:
+    def place_head(self, group: Group, entry: QueueEntry | None) -> None:
         if group.queued is not None:
-            if group.queued == group.head and position == (group.queued_at, group.queued_seq):
+            if entry == (group.queued, group.queued_at, group.queued_seq):
                 return
             self._dequeued.append(group.queued)
-        if position is not None:
-            ready_at, ready_seq = position
-            self._enqueued.append((group.head, ready_at, ready_seq, int(group.concurrency == 1)))
+        if entry is not None:
+            number, ready_at, ready_seq = entry
+            self._enqueued.append((number, ready_at, ready_seq, int(group.concurrency == 1)))
             self.earliest = min(self.earliest, ready_at)
 
     def save(self, group: Group, state: GroupState) -> None:

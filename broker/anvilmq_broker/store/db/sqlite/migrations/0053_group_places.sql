@@ -1,0 +1,8 @@
+-- A suspended job (last outcome 5, and no start since) keeps a place in its group, and is no longer the group's head.
+DROP INDEX jobs_group_head;
+-- next
+CREATE INDEX jobs_group_head ON jobs (queue_id, group_id, order_key, id)
+    WHERE group_id IS NOT NULL AND state IN (1, 2) AND (coalesce(last_outcome, 0) <> 5 OR starts <> past_starts);
+-- next
+CREATE INDEX jobs_group_suspended ON jobs (queue_id, group_id, run_at, id)
+    WHERE group_id IS NOT NULL AND state IN (1, 2) AND last_outcome = 5 AND starts = past_starts;
