@@ -66,6 +66,7 @@ class BulkActions:
         reset_attempts: bool = False,
         skip_compensated: bool = True,
         include_old: bool = False,
+        include_overtaken: bool = False,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Retry the matching jobs once each. `states` defaults to failed.
@@ -76,6 +77,8 @@ class BulkActions:
                 which may have undone earlier steps. The result lists them in `compensated`.
             include_old: Also retry the jobs that have outlived the default retention of seven
                 days. Otherwise, the result counts them in `old_failures`.
+            include_overtaken: Also retry, oldest first, the jobs in whose group a later job may
+                have run. Otherwise, the result counts them in `overtaken`.
             **options: See `FilterOptions`.
         """
         return await self._run_action(
@@ -84,6 +87,7 @@ class BulkActions:
                 reset_attempts=reset_attempts,
                 include_compensated=not skip_compensated,
                 include_old=include_old,
+                include_overtaken=include_overtaken,
             ),
             options,
         )
@@ -96,6 +100,7 @@ class BulkActions:
         failed_in: str = "",
         skip_compensated: bool = True,
         include_old: bool = False,
+        include_overtaken: bool = False,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Send the matching dead letters back to the queues in which they failed.
@@ -111,6 +116,7 @@ class BulkActions:
                 lists the failed jobs in `compensated`.
             include_old: Also send back the dead letters that themselves failed more than seven
                 days ago, as in `retry_jobs`.
+            include_overtaken: Also send back the jobs in whose group a later job may have run.
             **options: See `FilterOptions`.
         """
         request = RedriveJobsRequest(
@@ -118,6 +124,7 @@ class BulkActions:
             failed_in=failed_in,
             include_compensated=not skip_compensated,
             include_old=include_old,
+            include_overtaken=include_overtaken,
         )
         return await self._run_action(request, options)
 

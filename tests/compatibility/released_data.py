@@ -161,7 +161,8 @@ def check_redrive(client):
     """Check that the two stored dead letters retry the jobs that they report."""
     failed = [job["job_id"] for job in client.jobs() if job["queue"] == "charges"]
     assert len(failed) == 2
-    client.call("Job/RedriveJobs", filter={"queue": "dead"})
+    # The jobs are in a group, for which earlier releases recorded no failures (rule 3.9).
+    client.call("Job/RedriveJobs", filter={"queue": "dead"}, include_overtaken=True)
     assert [delivery["job_id"] for delivery in drain(client, "charges")] == failed
 
 

@@ -21,6 +21,9 @@ SAFE_TO_IGNORE = {
     # The previous release keeps no old failures.
     "RetryJobsRequest.include_old",
     "RedriveJobsRequest.include_old",
+    # The previous release always includes overtaken jobs.
+    "RetryJobsRequest.include_overtaken",
+    "RedriveJobsRequest.include_overtaken",
 }
 """The new request fields that the previous broker may ignore."""
 

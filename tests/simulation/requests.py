@@ -120,9 +120,11 @@ def builders(specs, world):
         ),
         "DeleteJob": lambda: job(**flags("force", "keep_for_parent")),
         "RetryJobs": lambda: bulk(
-            *UNSUCCESSFUL[: pick(1, 2)], dry_run=flip(0.1), **flags("include_compensated")
+            *UNSUCCESSFUL[: pick(1, 2)],
+            dry_run=flip(0.1),
+            **flags("include_compensated", "include_overtaken"),
         ),
-        "RedriveJobs": lambda: bulk(**flags("include_compensated")),
+        "RedriveJobs": lambda: bulk(**flags("include_compensated", "include_overtaken")),
         "PromoteJobs": lambda: bulk(**flags("include_sleeping")),
         "CancelJobs": lambda: (
             bulk(**flags("force")) if flip(0.7) else {"filter": queue(custom_ids=KEYS[:2])}

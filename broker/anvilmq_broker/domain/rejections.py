@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids
@@ -71,9 +73,10 @@ def children_pending(job: Job) -> Rejection:
     return _wrong_state("CHILDREN_PENDING", job, problem, "outcome")
 
 
-def retry_needs_force(
-    job: Job, cause: str, problem: str, remedy: str = "use --force, or the option `force` in an SDK"
-) -> Rejection:
+FORCE_REMEDY: Final = "use --force, or the option `force` in an SDK"
+
+
+def retry_needs_force(job: Job, cause: str, problem: str, remedy: str = FORCE_REMEDY) -> Rejection:
     """Reject a retry that may repeat work or give a wrong result, until the user confirms it."""
     rejection = _wrong_state("JOB_STATE", job, f"{problem}; to retry it anyway, {remedy}")
     return replace(rejection, metadata={**rejection.metadata, "needs_force": cause})

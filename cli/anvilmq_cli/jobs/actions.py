@@ -126,6 +126,7 @@ def retry(
     force: bool = False,
     skip_compensated: bool = True,
     include_old: bool = False,
+    include_overtaken: bool = False,
     accepts: retry_consent.Accepts,
     warn: Callable[[str], None],
 ) -> Action:
@@ -164,6 +165,7 @@ def retry(
         reset_attempts=reset_attempts,
         include_compensated=not skip_compensated,
         include_old=include_old,
+        include_overtaken=include_overtaken,
     )
     states = (types.JOB_STATE_FAILED,)
     return Action(
@@ -177,6 +179,7 @@ def redrive(
     force: bool,
     skip_compensated: bool,
     include_old: bool,
+    include_overtaken: bool,
     accepts: retry_consent.Accepts,
     warn: Callable[[str], None],
 ) -> Action:
@@ -214,6 +217,7 @@ def redrive(
         failed_in=failed_in,
         include_compensated=not skip_compensated,
         include_old=include_old,
+        include_overtaken=include_overtaken,
     )
     return Action(
         "redrive",
@@ -406,8 +410,8 @@ class ActionRunner:
     async def _preview_skips(self, request: FilterRequest, *, dry_run: bool) -> int | None:
         """Ask the broker which jobs a retry or redrive will skip, remember them, and warn the user.
 
-        The broker skips old failures and two other kinds of job. A "compensated" job ran steps
-        after its failure, such as a rollback. A "handled" job belongs to a workflow that has
+        The broker skips old failures, overtaken jobs and two other kinds. A "compensated" job ran
+        steps after its failure, such as a rollback. A "handled" job belongs to a workflow that has
         continued without it.
 
         Returns:
@@ -430,6 +434,11 @@ class ActionRunner:
             self._cli.terminal.error(
                 f"warning: skipping {count_text(result.old_failures)} that failed more than seven "
                 "days ago; add --include-old to include old failures"
+            )
+        if result.overtaken:
+            self._cli.terminal.error(
+                f"warning: skipping {count_text(result.overtaken)} in whose group a later job may "
+                "have run; add --include-overtaken to run such jobs out of order"
             )
         if result.handled and dry_run:
             self._cli.terminal.error(
@@ -494,7 +503,10 @@ class ActionRunner:
             is_capped = False
         if not self._confirm(count, skipped, ask=ask, dry_run=dry_run, is_capped=is_capped):
             return exits.SUCCESS
-        if skipped or (self._action.oldest_first and self._preview.processed):
+        is_ordered = self._action.oldest_first or (
+            isinstance(by_filter, RetryJobsRequest) and by_filter.include_overtaken
+        )
+        if skipped or (is_ordered and self._preview.processed):
             # Requests by ID would run the work that the filter leaves out, and go newest first.
             await self._process_on_broker(by_filter)
             return self._report.finish()

@@ -34,7 +34,7 @@ ForceRetry = Annotated[
     option(
         "--force",
         "Retry the jobs that you name by ID although they have completed, ran steps after their failure, "
-        "or lack the child that failed them.",
+        "lack the child that failed them, or may have been overtaken in their group.",
     ),
 ]
 IncludeCompensated = Annotated[
@@ -42,6 +42,13 @@ IncludeCompensated = Annotated[
     option(
         "--include-compensated",
         "With filters, also retry the jobs that ran steps after their failure.",
+    ),
+]
+IncludeOvertaken = Annotated[
+    bool,
+    option(
+        "--include-overtaken",
+        "With filters, also retry the jobs in whose group a later job may have run, oldest first.",
     ),
 ]
 IncludeOld = Annotated[
@@ -254,6 +261,7 @@ async def retry(
     force: ForceRetry = False,
     include_compensated: IncludeCompensated = False,
     include_old: IncludeOld = False,
+    include_overtaken: IncludeOvertaken = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
@@ -295,6 +303,7 @@ async def retry(
         force=force,
         skip_compensated=not include_compensated,
         include_old=include_old,
+        include_overtaken=include_overtaken,
         accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
         warn=cli.terminal.error,
     )
@@ -316,6 +325,7 @@ async def redrive(
     force: ForceRetry = False,
     include_compensated: IncludeCompensated = False,
     include_old: IncludeOld = False,
+    include_overtaken: IncludeOvertaken = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
@@ -340,6 +350,7 @@ async def redrive(
         force=force,
         skip_compensated=not include_compensated,
         include_old=include_old,
+        include_overtaken=include_overtaken,
         accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
         warn=cli.terminal.error,
     )

@@ -10,7 +10,7 @@ import { anything, array, boolean, checkName, oneOf, shape, text } from "./commo
 import * as api from "./generated/api";
 import type { JobFields, JobProgress } from "./jobs/base";
 import { Job, type JobState, STATE_NAMES, STATES, toStateName } from "./jobs/job";
-import { ALREADY_RETRIED, warnAboutRetry } from "./jobs/retry-warnings.js";
+import { ALREADY_RETRIED, describeOvertaken, warnAboutRetry } from "./jobs/retry-warnings.js";
 import { jobDigest } from "./producer/call-digests";
 import { type FlowNode, withParent } from "./producer/flow-nodes";
 import { checkJobOptions, type JobsOptions, type Spec, toSpec } from "./producer/job-options";
@@ -219,14 +219,29 @@ export class Queue<
    * @param options Unless `skipCompensated` is false, it also skips the jobs that ran steps after
    *   their failure, which may have undone earlier steps. `compensated` lists their broker IDs.
    *   Unless `includeOld` is set, it skips those that have outlived the default retention.
+   *   Unless `includeOvertaken` is set, it skips those in whose group a later job may have run.
    */
   async retryJobs(
-    options: RetryJobsOptions & { skipCompensated?: boolean; includeOld?: boolean } = {},
+    options: RetryJobsOptions & {
+      skipCompensated?: boolean;
+      includeOld?: boolean;
+      includeOvertaken?: boolean;
+    } = {},
   ): Promise<{ skipped: number; compensated?: string[] }> {
-    const { skipCompensated = true, includeOld = false, ...selection } = options;
+    const {
+      skipCompensated = true,
+      includeOld = false,
+      includeOvertaken = false,
+      ...selection
+    } = options;
     boolean(skipCompensated, "options.skipCompensated");
     boolean(includeOld, "options.includeOld");
-    const result = await this[internal.retryAll](selection, { skipCompensated, includeOld });
+    boolean(includeOvertaken, "options.includeOvertaken");
+    const result = await this[internal.retryAll](selection, {
+      skipCompensated,
+      includeOld,
+      includeOvertaken,
+    });
     return options.skipCompensated || result.compensated.length
       ? result
       : { skipped: result.skipped };
@@ -237,8 +252,7 @@ export class Queue<
    * options.
    *
    * @param options `failedIn` selects the jobs that failed in one queue, and `name` those with one
-   *   name. `skipCompensated` and `includeOld` work as in `retryJobs`, and `compensated` lists the
-   *   failed jobs.
+   *   name. The other options work as in `retryJobs`, and `compensated` lists the failed jobs.
    */
   async redriveJobs(
     options: {
@@ -246,20 +260,29 @@ export class Queue<
       name?: string;
       skipCompensated?: boolean;
       includeOld?: boolean;
+      includeOvertaken?: boolean;
     } = {},
   ): Promise<{ redriven: number; skipped: number; compensated?: string[] }> {
-    const fields = { failedIn: text, name: text, skipCompensated: boolean, includeOld: boolean };
+    const fields = {
+      failedIn: text,
+      name: text,
+      skipCompensated: boolean,
+      includeOld: boolean,
+      includeOvertaken: boolean,
+    };
     shape(fields)(options, "options");
-    const { name, skipCompensated = true, includeOld = false } = options;
+    const { name, skipCompensated = true, includeOld = false, includeOvertaken = false } = options;
     const failedIn = options.failedIn && toBrokerName(options.failedIn, this.opts.prefix);
     const request = {
       filter: { queue: this.brokerName, name },
       failedIn,
       includeCompensated: !skipCompensated,
       includeOld,
+      includeOvertaken,
       pageToken: "",
     };
     const totals = { redriven: 0, skipped: 0 };
+    let overtaken = 0;
     const compensated: string[] = [];
     const warnings: string[] = [];
     do {
@@ -269,11 +292,13 @@ export class Queue<
         .catch(ignoreNotFound);
       totals.redriven += page?.redrivenCount ?? 0;
       totals.skipped += page?.skippedCount ?? 0;
+      overtaken += page?.overtakenCount ?? 0;
       compensated.push(...(page?.compensatedJobIds ?? []));
       warnings.push(...(page?.warnings ?? []));
       if (page?.alreadyRetriedCount) warnings.push(ALREADY_RETRIED);
       request.pageToken = page?.nextPageToken ?? "";
     } while (request.pageToken);
+    if (overtaken) warnings.push(describeOvertaken(overtaken));
     warnAboutRetry(`queue ${this.name}`, { warnings });
     return options.skipCompensated || compensated.length ? { ...totals, compensated } : totals;
   }

@@ -293,3 +293,18 @@ test("the BullMQ layer ignores the timeout option of Bull", async (t) => {
   await until(async () => ["completed", "failed"].includes(await job.getState()));
   assert.equal(await job.getState(), "completed");
 });
+
+test("retryJobs skips an overtaken job of a group, unless includeOvertaken is set", async (t) => {
+  const { queue, work } = setup(t);
+  const first = await queue.add("job", "first", { groupId: "a", attempts: 1 });
+  const second = await queue.add("job", "second", { groupId: "a" });
+  const worker = work(({ data }) => assert.equal(data, "second"));
+  await second.waitUntilFinished();
+  await worker.close();
+  await assert.rejects(first.retry(), /a later job of group 'a' may have run/);
+  const warned = once(process, "warning");
+  assert.deepEqual(await queue.retryJobs(), { skipped: 1 });
+  assert.match((await warned)[0].message, /set includeOvertaken/);
+  assert.deepEqual(await queue.retryJobs({ includeOvertaken: true }), { skipped: 0 });
+  assert.equal(await first.getState(), "waiting");
+});

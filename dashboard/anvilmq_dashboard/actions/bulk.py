@@ -94,6 +94,7 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
     if isinstance(request, job_api.RetryJobsRequest | job_api.RedriveJobsRequest):
         request.include_compensated = bool(context.param("include_compensated"))
         request.include_old = bool(context.param("include_old"))
+        request.include_overtaken = bool(context.param("include_overtaken"))
     return ActionPages(request, dry_run=dry_run)
 
 

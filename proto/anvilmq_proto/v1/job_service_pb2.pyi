@@ -471,7 +471,7 @@ class DeleteJobResponse(_message.Message):
     def __init__(self, deleted_count: _Optional[int] = ...) -> None: ...
 
 class RetryJobsRequest(_message.Message):
-    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues", "keep_attempts", "skip_compensated", "include_compensated", "include_old")
+    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues", "keep_attempts", "skip_compensated", "include_compensated", "include_old", "include_overtaken")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -482,6 +482,7 @@ class RetryJobsRequest(_message.Message):
     SKIP_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_OLD_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     reset_attempts: bool
     limit: int
@@ -492,7 +493,8 @@ class RetryJobsRequest(_message.Message):
     skip_compensated: bool
     include_compensated: bool
     include_old: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., keep_attempts: _Optional[bool] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ..., include_old: _Optional[bool] = ...) -> None: ...
+    include_overtaken: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., keep_attempts: _Optional[bool] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ..., include_old: _Optional[bool] = ..., include_overtaken: _Optional[bool] = ...) -> None: ...
 
 class PlannedRun(_message.Message):
     __slots__ = ("flow_id", "name", "run_time_ms", "steps", "step_count", "skip_reason", "time_zone")
@@ -513,7 +515,7 @@ class PlannedRun(_message.Message):
     def __init__(self, flow_id: _Optional[str] = ..., name: _Optional[str] = ..., run_time_ms: _Optional[int] = ..., steps: _Optional[_Iterable[str]] = ..., step_count: _Optional[int] = ..., skip_reason: _Optional[str] = ..., time_zone: _Optional[str] = ...) -> None: ...
 
 class RetryJobsResponse(_message.Message):
-    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "planned_runs", "old_failure_count")
+    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "planned_runs", "old_failure_count", "overtaken_count")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -531,6 +533,7 @@ class RetryJobsResponse(_message.Message):
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     PLANNED_RUNS_FIELD_NUMBER: _ClassVar[int]
     OLD_FAILURE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    OVERTAKEN_COUNT_FIELD_NUMBER: _ClassVar[int]
     retried_count: int
     skipped_count: int
     more: bool
@@ -541,10 +544,11 @@ class RetryJobsResponse(_message.Message):
     warnings: _containers.RepeatedScalarFieldContainer[str]
     planned_runs: _containers.RepeatedCompositeFieldContainer[PlannedRun]
     old_failure_count: int
-    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ..., old_failure_count: _Optional[int] = ...) -> None: ...
+    overtaken_count: int
+    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ..., old_failure_count: _Optional[int] = ..., overtaken_count: _Optional[int] = ...) -> None: ...
 
 class RedriveJobsRequest(_message.Message):
-    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated", "include_compensated", "include_old")
+    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated", "include_compensated", "include_old", "include_overtaken")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
@@ -554,6 +558,7 @@ class RedriveJobsRequest(_message.Message):
     SKIP_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_OLD_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     limit: int
     dry_run: bool
@@ -563,10 +568,11 @@ class RedriveJobsRequest(_message.Message):
     skip_compensated: bool
     include_compensated: bool
     include_old: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., failed_in: _Optional[str] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ..., include_old: _Optional[bool] = ...) -> None: ...
+    include_overtaken: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., all_queues: _Optional[bool] = ..., failed_in: _Optional[str] = ..., skip_compensated: _Optional[bool] = ..., include_compensated: _Optional[bool] = ..., include_old: _Optional[bool] = ..., include_overtaken: _Optional[bool] = ...) -> None: ...
 
 class RedriveJobsResponse(_message.Message):
-    __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "already_retried_count", "old_failure_count")
+    __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "already_retried_count", "old_failure_count", "overtaken_count")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -584,6 +590,7 @@ class RedriveJobsResponse(_message.Message):
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     ALREADY_RETRIED_COUNT_FIELD_NUMBER: _ClassVar[int]
     OLD_FAILURE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    OVERTAKEN_COUNT_FIELD_NUMBER: _ClassVar[int]
     redriven_count: int
     skipped_count: int
     more: bool
@@ -594,7 +601,8 @@ class RedriveJobsResponse(_message.Message):
     warnings: _containers.RepeatedScalarFieldContainer[str]
     already_retried_count: int
     old_failure_count: int
-    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried_count: _Optional[int] = ..., old_failure_count: _Optional[int] = ...) -> None: ...
+    overtaken_count: int
+    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_retried_count: _Optional[int] = ..., old_failure_count: _Optional[int] = ..., overtaken_count: _Optional[int] = ...) -> None: ...
 
 class PromoteJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "include_sleeping")

@@ -56,6 +56,8 @@ class ActionResult(msgspec.Struct, frozen=True):
             because their jobs had already been retried.
         old_failures: How many of the jobs that a retry or redrive skipped have outlived the
             default retention. `include_old` includes them.
+        overtaken: How many were skipped because a later job of their group may have run.
+            `include_overtaken` includes them.
     """
 
     changed: int = 0
@@ -68,6 +70,7 @@ class ActionResult(msgspec.Struct, frozen=True):
     runs: list[job.PlannedRun] = []
     already_retried: int = 0
     old_failures: int = 0
+    overtaken: int = 0
 
     @property
     def processed(self) -> int:
@@ -86,6 +89,7 @@ class ActionResult(msgspec.Struct, frozen=True):
             runs=self.runs + later.runs,
             already_retried=self.already_retried + later.already_retried,
             old_failures=self.old_failures + later.old_failures,
+            overtaken=self.overtaken + later.overtaken,
         )
 
 
@@ -116,4 +120,5 @@ class ActionPages:
             runs=list(getattr(response, "planned_runs", ())),
             already_retried=getattr(response, "already_retried_count", 0),
             old_failures=getattr(response, "old_failure_count", 0),
+            overtaken=getattr(response, "overtaken_count", 0),
         )

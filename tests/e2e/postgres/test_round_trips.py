@@ -73,12 +73,14 @@ def bulk_actions(store, queue, size, kind):
         [AddJobs([new_job(queue, delay_ms=60_000, **JOB_OPTIONS[kind](n)) for n in range(size)])],
     )
     yield "promote", 7, bulk(BulkAction.PROMOTE, State.DELAYED)
+    # A group is saved with its failures instead of being deleted, and a retry reads them.
+    for_groups = 1 if kind == "grouped" else 0
     yield (
         "fail permanently",
-        6,
+        6 + for_groups,
         [Settle([fail(one, non_retryable=True) for one in store.claim(size, queue)])],
     )
-    yield "retry", 7, bulk(BulkAction.RETRY, State.FAILED)
+    yield "retry", 7 + for_groups, bulk(BulkAction.RETRY, State.FAILED)
     yield "cancel", 8, bulk(BulkAction.CANCEL, State.WAITING)
     yield "delete", 6, bulk(BulkAction.DELETE, State.CANCELLED)
 
@@ -123,7 +125,7 @@ def flows(store, queue, size, kind):
     yield "complete children", 6, [Settle([complete(one)]) for one in store.claim(size, queue)]
     yield (
         "fail children",
-        9,
+        10 if kind == "grouped" else 9,
         [Settle([fail(one, non_retryable=True)]) for one in store.claim(size, queue)],
     )
     flow = add_flow(store, node("root", *map(leaf, range(-size, 0)), queue="parents")).ref

@@ -175,6 +175,19 @@ async def test_bulk_retry_counts_old_failures_and_offers_to_include_them():
         assert (await site.queue("orders")).counts == types.JobCounts(waiting=1)
 
 
+async def test_bulk_retry_counts_overtaken_jobs_and_offers_to_include_them():
+    async with running_site() as site:
+        for outcome in ("FAIL", "COMPLETE"):
+            await site.add("orders", group_id="account")
+            await settle(site, *await site.claim("orders", 1), outcome, non_retryable=True)
+        await site.sign_in()
+        prompt = await post(site, "/bulk/job/retry?queue=orders&state=failed")
+        assert "1 job in whose group a later job may have run." in text_of(prompt)
+        override = unescape(re.findall(r'action="([^"]+)" data-action', prompt.text)[-1])
+        await confirm(site, await post(site, override))
+        assert (await site.queue("orders")).counts == types.JobCounts(waiting=1, completed=1)
+
+
 async def test_restores_hold_is_shown_until_the_broker_resumes(monkeypatch):
     restores.start_on_hold(monkeypatch)
     async with running_site() as site:

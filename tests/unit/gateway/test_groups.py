@@ -81,6 +81,8 @@ async def test_jobs_that_are_retried_by_filter_run_in_their_original_order(harne
     added = await harness.add(3, group_id="g")
     for _ in range(2):
         await harness.settle(*await harness.claim(9), "FAIL", non_retryable=True)
-    await harness.call("RetryJobs", filter=GROUP | {"states": ["JOB_STATE_FAILED"]})
+    await harness.call(
+        "RetryJobs", include_overtaken=True, filter=GROUP | {"states": ["JOB_STATE_FAILED"]}
+    )
     assert (await harness.call("GetGroup", **GROUP)).group.pending == 3
     assert [job.job_id for job in await harness.claim(9)] == added[:1]

@@ -43,13 +43,14 @@ class PromoteJob(msgspec.Struct, frozen=True, array_like=True, tag=401):
 
 class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):
     """Send a dead letter back to the queue in which its cause failed (rule 1.22). Returns
-    RedrivenJob.
+    RedrivenJob. In a redrive by filter, `force` does not imply `include_overtaken`.
     """
 
     ref: JobRef
     allowed: list[str] | None = None
     dry_run: bool = False
     force: bool = False
+    include_overtaken: bool = False
 
 
 class RedrivenJob(msgspec.Struct, frozen=True, array_like=True, tag=412):
@@ -129,6 +130,8 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
         skip_compensated: Whether RETRY and REDRIVE skip the jobs that would resume compensated work
             (rule 10.6).
         include_old: Whether RETRY and REDRIVE also apply to old failures (rule 1.12).
+        include_overtaken: Whether they also apply to the jobs that a later job of their group may
+            have overtaken (rule 3.9).
     """
 
     action: BulkAction
@@ -149,6 +152,7 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     keep_for_parent: bool = False
     skip_compensated: bool = False
     include_old: bool = False
+    include_overtaken: bool = False
 
 
 class PlannedRun(Value, frozen=True):
@@ -188,6 +192,7 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
         runs: In a dry run of RETRY, the selected runs of graphs.
         already_retried: For REDRIVE, how many of the changed dead letters were only deleted.
         old_failures: How many of the skipped jobs are old failures.
+        overtaken: How many were skipped for lack of `include_overtaken`.
     """
 
     changed: int = 0
@@ -202,3 +207,4 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     runs: tuple[PlannedRun, ...] = ()
     already_retried: int = 0
     old_failures: int = 0
+    overtaken: int = 0

@@ -55,7 +55,7 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
     The job waits for its unfinished children. If its parent is still waiting for children, the
     parent also waits for this job (rule 5.7). With `restart`, its checkpoints and called children
-    are deleted first (rule 10.6).
+    are deleted first (rule 10.6). `include_overtaken` is the part of `force` for rule 3.9.
 
     Returns RetriedJob, or rejects with JOB_NOT_FOUND, JOB_STATE or KEY_HELD.
     """
@@ -68,6 +68,7 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
     keep_attempts: bool = False
     lifo: bool = False
     force: bool = False
+    include_overtaken: bool = False
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):

@@ -12,11 +12,15 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.queues.sliding_window import Window
+from anvilmq_broker.domain.state import State
 
 MAX_CONCURRENCY: Final = 10_000
+FAILURE_MEMORY_MS: Final = 86_400_000
+"""How long an empty group remembers that no job has started since a failure (rule 3.9)."""
 
 
 class GroupState(IntEnum):
@@ -37,6 +41,16 @@ class GroupState(IntEnum):
 BLOCKED: Final = frozenset(
     {GroupState.BUSY, GroupState.DELAYED, GroupState.PAUSED, GroupState.HALTED}
 )
+
+
+def has_lost_its_turn(job: Job) -> bool:
+    """Return whether a job failed or was cancelled while its group's later jobs waited for it.
+
+    A job of a flow that never started may have been waiting for other jobs, and so had no turn.
+    """
+    if not job.group_id or job.state not in (State.FAILED, State.CANCELLED):
+        return False
+    return job.starts > 0 or job.flow is None
 
 
 def due_at(settings: QueueSettings, run_at: int, order_key: int) -> int:
@@ -70,6 +84,7 @@ class Group(msgspec.Struct, gc=False):
         served_at: Together with `served_seq`, the back of the ready queue when the group last
             started a job.
         own_concurrency: Overrides the queue's setting, as `rate_max` and `rate_window_ms` do.
+        first_failed_at: When a job first failed or was cancelled after the group's last start.
         recent_starts: The starts that count toward the rate limit, as in `Window.starts`.
     """
 
@@ -93,6 +108,7 @@ class Group(msgspec.Struct, gc=False):
     own_concurrency: int | None = None
     rate_max: int | None = None
     rate_window_ms: int | None = None
+    first_failed_at: int | None = None
     recent_starts: tuple[tuple[int, int], ...] = ()
     resuming: Member | None = None
 
@@ -148,8 +164,10 @@ class Group(msgspec.Struct, gc=False):
         return free
 
     def expires_at(self) -> int:
-        """Return when an empty group can be forgotten without resetting a rate limit."""
+        """Return when an empty group can be forgotten, with its rate limits and its failures."""
         until = self.limited_until or 0
+        if self.first_failed_at is not None and self.concurrency == 1:
+            until = max(until, self.first_failed_at + FAILURE_MEMORY_MS)
         if self.recent_starts:
             return max(until, self._window.last_start_ms + self.rate_limit.window_ms)
         return until
@@ -157,6 +175,7 @@ class Group(msgspec.Struct, gc=False):
     def record_starts(self, count: int, now_ms: int, seq: int) -> None:
         """Count starts, and move the group to the back of the ready queue (rule 3.4)."""
         self.served_at, self.served_seq = now_ms, seq
+        self.first_failed_at = None
         if self.rate_limit.max:
             self.recent_starts = self._window.with_starts(count, now_ms).starts
 

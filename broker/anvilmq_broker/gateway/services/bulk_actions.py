@@ -62,6 +62,7 @@ async def retry_jobs(
         keep_attempts=request.keep_attempts,
         skip_compensated=not request.include_compensated,
         include_old=request.include_old,
+        include_overtaken=request.include_overtaken,
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RetryJobsResponse(
@@ -98,6 +99,7 @@ async def redrive_jobs(
         failed_in=failed_in,
         skip_compensated=not request.include_compensated,
         include_old=request.include_old,
+        include_overtaken=request.include_overtaken,
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RedriveJobsResponse(
@@ -246,6 +248,7 @@ async def _run(
             runs=total.runs + batch.runs,
             already_retried=total.already_retried + batch.already_retried,
             old_failures=total.old_failures + batch.old_failures,
+            overtaken=total.overtaken + batch.overtaken,
         )
         # Skipped jobs do not count toward the limit. Otherwise a client that repeats the call
         # without a page token could spend its whole limit on the same skipped jobs every time.
@@ -281,6 +284,7 @@ def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
         "handled_job_ids": result.handled,
         "warnings": result.warnings,
         "old_failure_count": result.old_failures,
+        "overtaken_count": result.overtaken,
     }
 
 

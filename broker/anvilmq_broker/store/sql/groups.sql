@@ -31,7 +31,7 @@ SELECT
     ),
     h.id, coalesce(h.run_at, 0), coalesce(h.order_key, 0), q.id, q.ready_at, q.ready_seq,
     g.members, g.state, g.served_at, g.served_seq, g.paused_at, g.halted_at, g.limited_until,
-    g.concurrency, g.rate_max, g.rate_window_ms, g.rate_at, g.recent_starts
+    g.concurrency, g.rate_max, g.rate_window_ms, g.first_failed_at, g.rate_at, g.recent_starts
 FROM rows
 LEFT JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id
 LEFT JOIN jobs AS q ON q.queue_id = :queue_id AND q.group_id = :group_id AND q.ready_at IS NOT NULL
@@ -93,7 +93,7 @@ FROM rows CROSS JOIN jobs AS j ON j.id IN (
 UPDATE jobs SET solo = 0 WHERE id IN (SELECT :id FROM rows) AND solo = 1;
 
 -- name: save_groups
--- Save the columns that change as jobs are added, started and finished.
+-- Save the columns that change as jobs are added, started and finished. A start changes `served_seq`.
 -- params: queue_id small
 -- rows: group_id text, members int, state small, served_at int, served_seq int, rate_at int, recent_starts blob
 -- rows: expires_at int
@@ -102,7 +102,9 @@ SELECT :queue_id, :group_id, :members, :state, :served_at, :served_seq, :rate_at
 FROM rows WHERE true
 ON CONFLICT (queue_id, group_id) DO UPDATE SET
     members = excluded.members, state = excluded.state, served_at = excluded.served_at, served_seq = excluded.served_seq,
-    rate_at = excluded.rate_at, recent_starts = excluded.recent_starts, expires_at = excluded.expires_at;
+    rate_at = excluded.rate_at, recent_starts = excluded.recent_starts, expires_at = excluded.expires_at,
+    first_failed = CASE WHEN groups.served_seq = excluded.served_seq THEN groups.first_failed END,
+    first_failed_at = CASE WHEN groups.served_seq = excluded.served_seq THEN groups.first_failed_at END;
 
 -- name: serve_serial_groups
 -- Record a start in each ready group that has no limits of its own, and return the groups with their new states.
@@ -110,7 +112,8 @@ ON CONFLICT (queue_id, group_id) DO UPDATE SET
 -- params: queue_id small, now_ms int, ready small, busy small, no_backlog small
 -- pairs: group_id text, seq int
 INSERT INTO groups (queue_id, group_id, served_seq) SELECT :queue_id, :group_id, :seq FROM rows WHERE true
-ON CONFLICT (queue_id, group_id) DO UPDATE SET served_at = :now_ms, served_seq = excluded.served_seq, state = CASE
+ON CONFLICT (queue_id, group_id) DO UPDATE SET
+    served_at = :now_ms, served_seq = excluded.served_seq, first_failed = NULL, first_failed_at = NULL, state = CASE
     WHEN groups.members > 1 AND coalesce((
         SELECT m.id FROM jobs AS m WHERE m.queue_id = :queue_id AND m.group_id = groups.group_id AND GROUP_HEAD
         ORDER BY m.order_key, m.id LIMIT 1
@@ -122,13 +125,13 @@ WHERE groups.state = :ready AND groups.concurrency IS NULL AND groups.rate_max I
 RETURNING group_id, state;
 
 -- name: delete_finished_groups
--- Delete and return the groups whose only job has just finished, unless they have limits of their own.
+-- Delete and return the groups whose only job has just finished, unless they have something to remember.
 -- params: queue_id small, no_backlog small
 -- each: group_id text
 DELETE FROM groups WHERE rowid IN (
     SELECT g.rowid FROM rows CROSS JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id
     WHERE g.members = 1 AND g.state = :no_backlog AND g.concurrency IS NULL AND g.rate_max IS NULL
-    AND g.limited_until IS NULL AND g.paused_at IS NULL AND g.halted_at IS NULL
+    AND g.limited_until IS NULL AND g.paused_at IS NULL AND g.halted_at IS NULL AND g.first_failed IS NULL
 )
 RETURNING group_id;
 
@@ -155,8 +158,25 @@ ON CONFLICT (queue_id, group_id) DO UPDATE SET
 WHERE groups.halted_at IS NULL
 RETURNING queue_id, group_id;
 
+-- name: note_group_failures
+-- Record that jobs have failed or been cancelled since their groups' last starts.
+-- params: now_ms int
+-- rows: queue_id small, group_id text, job_id int
+INSERT INTO groups (queue_id, group_id, first_failed, first_failed_at)
+SELECT :queue_id, :group_id, :job_id, :now_ms FROM rows WHERE true
+ON CONFLICT (queue_id, group_id) DO UPDATE SET
+    first_failed = CASE WHEN groups.first_failed < excluded.first_failed THEN groups.first_failed ELSE excluded.first_failed END,
+    first_failed_at = coalesce(groups.first_failed_at, excluded.first_failed_at);
+
+-- name: group_failures
+-- Get the fields of overtaken_jobs._Failures for the groups that have a row.
+-- rows: queue_id small, group_id text
+SELECT g.queue_id, g.group_id, g.concurrency, CASE WHEN g.halted_at IS NOT NULL THEN g.halted_by END, g.first_failed,
+    g.first_failed_at
+FROM rows CROSS JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id;
+
 -- name: expired_groups
--- List the empty groups whose rate limits have ended.
+-- List the empty groups that have nothing left to remember.
 -- params: now_ms int, page small
 SELECT queue_id, group_id FROM groups WHERE expires_at IS NOT NULL AND expires_at <= :now_ms
 ORDER BY expires_at LIMIT :page;
@@ -228,7 +248,7 @@ SELECT id, total FROM group_counts WHERE id > 0 ORDER BY id;
 -- Export all groups.
 SELECT
     queue_id, group_id, members, state, served_at, served_seq, recent_starts, rate_at, paused_at, halted_at, halted_by,
-    limited_until, concurrency, rate_max, rate_window_ms, expires_at
+    limited_until, concurrency, rate_max, rate_window_ms, expires_at, first_failed, first_failed_at
 FROM groups ORDER BY queue_id, group_id;
 
 -- name: derived_group_members_differ

@@ -311,7 +311,11 @@ export class Queue<T = Untyped> {
   async retry(id: string, backoffMs = 0): Promise<number> {
     if (this.#reservations?.has(id)) return this.#reservations.retry(id, backoffMs);
     const job = (await this.#client.getJob(id)) ?? notFound(id);
-    await job.retry();
+    await job.retry().catch((error) => {
+      // GroupMQ retries a job even if later jobs of its group have run.
+      if (error.metadata?.needs_force !== "overtaken") throw error;
+      return job.retry(undefined, { force: true });
+    });
     return job.attemptsMade;
   }
 

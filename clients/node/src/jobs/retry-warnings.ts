@@ -7,3 +7,8 @@ export const ALREADY_RETRIED =
 export function warnAboutRetry(subject: string, { warnings }: { warnings: string[] }): void {
   for (const warning of new Set(warnings)) process.emitWarning(`${subject}: ${warning}`);
 }
+
+/** Returns the warning of a retry or a redrive that has skipped jobs to keep their groups' order. */
+export function describeOvertaken(count: number): string {
+  return `skipped ${count} of the jobs, because a later job of the same group may have run; set includeOvertaken to run them out of order`;
+}

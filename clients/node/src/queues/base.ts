@@ -9,7 +9,7 @@ import * as api from "../generated/api";
 import { checkFinishedState, type FinishedState, type JobProgress } from "../jobs/base";
 import { removeJob } from "../jobs/removals";
 import { Reporter } from "../jobs/reporter";
-import { warnAboutRetry } from "../jobs/retry-warnings.js";
+import { describeOvertaken, warnAboutRetry } from "../jobs/retry-warnings.js";
 import { JobProducer } from "../producer/adds";
 import type { FlowNode } from "../producer/flow-nodes";
 import { FlowWriter } from "../producer/flows";
@@ -231,7 +231,13 @@ export abstract class QueueBase<
    */
   protected async [internal.retryAll](
     options: RetryJobsOptions,
-    { keepAttempts = false, cancelled = false, skipCompensated = true, includeOld = false } = {},
+    {
+      keepAttempts = false,
+      cancelled = false,
+      skipCompensated = true,
+      includeOld = false,
+      includeOvertaken = false,
+    } = {},
   ): Promise<{ skipped: number; compensated: string[] }> {
     checkRetryJobs(options, "options");
     const failed = cancelled
@@ -245,6 +251,7 @@ export abstract class QueueBase<
     };
     let pageToken = "";
     let skipped = 0;
+    let overtaken = 0;
     const compensated: string[] = [];
     const warnings: string[] = [];
     do {
@@ -254,14 +261,17 @@ export abstract class QueueBase<
           keepAttempts,
           includeCompensated: !skipCompensated,
           includeOld,
+          includeOvertaken,
           pageToken,
         })
         .catch(ignoreNotFound);
       pageToken = page?.nextPageToken ?? "";
       skipped += page?.skippedCount ?? 0;
+      overtaken += page?.overtakenCount ?? 0;
       compensated.push(...(page?.compensatedJobIds ?? []));
       warnings.push(...(page?.warnings ?? []));
     } while (pageToken);
+    if (overtaken) warnings.push(describeOvertaken(overtaken));
     warnAboutRetry(`queue ${this.brokerName}`, { warnings });
     return { skipped, compensated };
   }

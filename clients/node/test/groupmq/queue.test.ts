@@ -189,6 +189,19 @@ describe("Queue", { concurrency: 4 }, () => {
     await eventually(() => runs, 2);
   });
 
+  test("a failed job can be retried after a later job of its group", async (t) => {
+    const { queue, work } = setup(t, { keepFailed: 5 });
+    const runs: string[] = [];
+    work((job) => (runs.push(job.data) === 1 ? Promise.reject(new Error("once")) : "done"), {
+      maxAttempts: 1,
+    });
+    const job = await queue.add({ groupId: "a", data: "first" });
+    await queue.add({ groupId: "a", data: "second" });
+    await eventually(() => runs, ["first", "second"]);
+    await job.retry();
+    await eventually(() => runs, ["first", "second", "first"]);
+  });
+
   test("maintenance calls leave a waiting job alone", async (t) => {
     const { queue } = setup(t);
     await queue.add({ groupId: "a", data: 0 });

@@ -23,7 +23,7 @@ from tests.support.bundles import QUEUE, fail, lease, policy, ref
 from tests.support.graphs import add_graph, step
 from tests.support.trees import add_flow, flat, node
 
-MAX_STATEMENTS = 27
+MAX_STATEMENTS = 28
 
 
 @pytest.fixture

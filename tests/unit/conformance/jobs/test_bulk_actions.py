@@ -114,7 +114,9 @@ def test_retry_leaves_descendants_that_do_not_match(store):
 
 def test_retried_group_runs_in_its_original_order(store):
     jobs, rerun = add_failed(store, 5, group_id="g"), []
-    for _ in bulk_batches(store, "retry", states=[State.FAILED], group_id="g", limit=2):
+    for _ in bulk_batches(
+        store, "retry", states=[State.FAILED], group_id="g", limit=2, include_overtaken=True
+    ):
         rerun += fail_ready_jobs(store)
     assert rerun == jobs
 

@@ -142,7 +142,9 @@ async def test_copied_failure_never_runs_and_has_no_consequences(api, options):
     )
     assert job.attempts[0].error.stack == "at send"
     assert await api.stored(queue="dead") == []
-    assert (await api.call("RetryJob", job_id=added.job_id)).state == State.WAITING
+    # In a group, the job that followed it has started.
+    retried = await api.call("RetryJob", job_id=added.job_id, force="group_id" in options)
+    assert retried.state == State.WAITING
 
 
 @rule("1.21")

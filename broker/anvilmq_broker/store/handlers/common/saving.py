@@ -146,7 +146,7 @@ def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
     unsuccessful = [job for job in finished if job.state is not State.COMPLETED]
     if not unsuccessful:
         return
-    grouped = [job for job in unsuccessful if job.group_id and job.state is State.FAILED]
+    grouped = [job for job in unsuccessful if job.group_id]
     if grouped:
         gate.record_failures(tx, grouped)
     letter_rows.reopen(tx.db, [job.number for job in unsuccessful])

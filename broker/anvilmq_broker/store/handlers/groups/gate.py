@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import events
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.queues import QueueSettings
-from anvilmq_broker.domain.queues.groups import Group, GroupState, QueueEntry
+from anvilmq_broker.domain.queues.groups import Group, GroupState, QueueEntry, has_lost_its_turn
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Row
@@ -78,7 +79,20 @@ def refund_starts(tx: Transaction, queue: Queue, jobs: Sequence[Job]) -> None:
     _update(tx, queue, groups.values())
 
 
-def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
+def record_failures(tx: Transaction, unsuccessful: Sequence[Job]) -> None:
+    """Note the grouped jobs that have failed or been cancelled, and halt groups where required."""
+    oldest: dict[tuple[int, str], int] = {}
+    for job in filter(has_lost_its_turn, unsuccessful):
+        key = (tx.get_or_create_queue(job.queue).id, job.group_id)
+        oldest[key] = min(job.number, oldest.get(key, job.number))
+    if oldest:
+        rows = [(*key, number) for key, number in oldest.items()]
+        tx.db.run_rows("note_group_failures", rows, tx.now_ms)
+    if failed := [job for job in unsuccessful if job.state is State.FAILED]:
+        _halt(tx, failed)
+
+
+def _halt(tx: Transaction, failed: Sequence[Job]) -> None:
     """Halt the groups of permanently failed jobs, in queues configured to do so (rule 3.2)."""
     first: dict[tuple[int, str], Job] = {}
     for job in failed:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.managing import retry_plans
+from anvilmq_broker.store.handlers.managing import overtaken_jobs, retry_plans
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.transaction import Transaction
 
+_MAX_WARNINGS: Final = 10
 _WITHOUT_CHILD: Final = "would run without the result of the child that failed it. Retry that child first, or their flow"
 
 
@@ -23,9 +26,49 @@ def plan(tx: Transaction, command: RetryJob | RetryFlow) -> Plan | Rejection:
         planned = retry_plans.for_flow(tx, command)
     else:
         planned = retry_plans.for_job(tx, command)
-    if isinstance(planned, Rejection) or command.force:
+    if isinstance(planned, Rejection):
         return planned
-    return _check(tx, command, planned) or planned
+    overtaken = _overtaken(tx, planned)
+    if not command.force:
+        accepts_disorder = isinstance(command, RetryJob) and command.include_overtaken
+        rejection = _check(tx, command, planned)
+        if rejection is None and overtaken and not accepts_disorder:
+            job = overtaken[0]
+            problem = overtaken_jobs.problem(job.group_id)
+            rejection = rejections.retry_needs_force(job, overtaken_jobs.CAUSE, problem)
+        elif rejection is not None and overtaken:
+            # Forcing the retry would accept both objections.
+            warning = overtaken_jobs.warning(overtaken[0].ref, overtaken[0].group_id)
+            rejection = replace(rejection, message=f"{rejection.message}. Also, {warning}")
+        if rejection is not None:
+            return rejection
+    warnings = [overtaken_jobs.warning(job.ref, job.group_id) for job in overtaken[:_MAX_WARNINGS]]
+    return planned._replace(order_warnings=tuple(warnings))
+
+
+def keep_order(tx: Transaction, planned: Plan | Rejection) -> Plan | Rejection:
+    """Reject the plan of a filter if it would run a job that may have been overtaken."""
+    if isinstance(planned, Rejection) or not (overtaken := _overtaken(tx, planned)):
+        return planned
+    return _skipped_for_order(overtaken[0])
+
+
+def refused_for_order(tx: Transaction, jobs: list[Job]) -> dict[int, Rejection]:
+    """Return a rejection for each of a filter's jobs that may have been overtaken."""
+    return {job.number: _skipped_for_order(job) for job in overtaken_jobs.among(tx, jobs)}
+
+
+def _overtaken(tx: Transaction, planned: Plan) -> list[Job]:
+    """Return the overtaken jobs that a plan runs again, or deletes in order to add them again."""
+    done = {step.number for step in planned.done}
+    jobs = [job for reset in planned.resets for job in (*reset.jobs, *reset.removed)]
+    return overtaken_jobs.among(tx, [job for job in jobs if job.number not in done])
+
+
+def _skipped_for_order(job: Job) -> Rejection:
+    problem = overtaken_jobs.problem(job.group_id)
+    remedy = overtaken_jobs.FILTER_REMEDY
+    return rejections.retry_needs_force(job, overtaken_jobs.CAUSE, problem, remedy)
 
 
 def _check(tx: Transaction, command: RetryJob | RetryFlow, planned: Plan) -> Rejection | None:

@@ -51,6 +51,7 @@ class Plan(NamedTuple):
         done_results: The results of the steps in `done` that get one, by job number.
         tick_warnings: How the retry conflicts with a scheduler or with another run of its tick.
         incomplete_parents: The chosen jobs that run without the child that failed them.
+        order_warnings: Which jobs may run after a later job of their group.
     """
 
     chosen: Sequence[Reset] = ()
@@ -61,6 +62,7 @@ class Plan(NamedTuple):
     done_results: Mapping[int, bytes] = {}
     tick_warnings: tuple[str, ...] = ()
     incomplete_parents: Sequence[Job] = ()
+    order_warnings: tuple[str, ...] = ()
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -72,7 +74,14 @@ class Plan(NamedTuple):
             "child that failed it; to run both, retry their flow"
             for parent in self.incomplete_parents
         )
-        return (*self.slots.warnings, *of_resets, *of_parents, *of_handlers, *self.tick_warnings)
+        return (
+            *self.slots.warnings,
+            *of_resets,
+            *of_parents,
+            *of_handlers,
+            *self.tick_warnings,
+            *self.order_warnings,
+        )
 
     @property
     def resets(self) -> list[Reset]:

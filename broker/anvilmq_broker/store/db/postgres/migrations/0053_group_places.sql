@@ -6,3 +6,8 @@ CREATE INDEX jobs_group_head ON jobs (queue_id, group_id, order_key, id)
 -- next
 CREATE INDEX jobs_group_suspended ON jobs (queue_id, group_id, run_at, id)
     WHERE group_id IS NOT NULL AND state IN (1, 2) AND last_outcome = 5 AND starts = past_starts;
+-- next
+-- The oldest job that has failed or been cancelled since the group last started one, and the time of the first such end.
+ALTER TABLE groups ADD COLUMN first_failed bigint;
+-- next
+ALTER TABLE groups ADD COLUMN first_failed_at bigint;

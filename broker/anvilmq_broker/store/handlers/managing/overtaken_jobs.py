@@ -1,0 +1,96 @@
+"""Finds the jobs that a retry may run after a later job of their group (rule 3.9).
+
+The later jobs may have been deleted, so they cannot be the evidence. Instead, a group notes the
+failures since its last start, and any job that it does not vouch for may have been overtaken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.queues.dead_letters import FailedJob
+from anvilmq_broker.domain.queues.groups import has_lost_its_turn
+from anvilmq_broker.store.transaction import Transaction
+
+CAUSE: Final = "overtaken"
+"""The `needs_force` of the rejection."""
+FILTER_REMEDY: Final = "name it by its ID, or include overtaken jobs"
+
+
+class _Failures(NamedTuple):
+    """What a group's row says about the jobs that have ended since its last start."""
+
+    own_concurrency: int | None = None
+    halted_by: int | None = None
+    first_failed: int | None = None
+    first_failed_at: int | None = None
+
+    def includes(self, number: int, finished_at_ms: int) -> bool:
+        if number in (self.halted_by, self.first_failed):
+            return True
+        if self.first_failed is None or self.first_failed_at is None:
+            return False
+        return number > self.first_failed and finished_at_ms >= self.first_failed_at
+
+
+class _Ended(NamedTuple):
+    queue: str
+    group_id: str
+    number: int
+    finished_at_ms: int
+
+
+def among(tx: Transaction, jobs: Iterable[Job]) -> list[Job]:
+    """Return the jobs that may have been overtaken."""
+    candidates = [job for job in jobs if has_lost_its_turn(job)]
+    ended = [_Ended(job.queue, job.group_id, job.number, job.finished_at_ms) for job in candidates]
+    numbers = _find(tx, ended)
+    return [job for job in candidates if job.number in numbers]
+
+
+def includes_removed(tx: Transaction, failed: FailedJob) -> bool:
+    """Return whether the removed job behind a dead letter may have been overtaken."""
+    options = failed.options
+    if not options.group_id:
+        return False
+    ended = _Ended(options.queue, options.group_id, failed.ref.number, finished_at_ms=0)
+    return bool(_find(tx, [ended]))
+
+
+def problem(group_id: str) -> str:
+    return f"would run out of order, because a later job of group {group_id!r} may have run"
+
+
+def warning(ref: JobRef, group_id: str) -> str:
+    job_id = ids.encode(ref.created_ms, ref.number)
+    return f"job {job_id} runs out of order if a later job of group {group_id!r} has run"
+
+
+def count(refusals: Iterable[Rejection]) -> int:
+    """Return how many of the rejections are for overtaken jobs."""
+    return sum(rejection.metadata.get("needs_force") == CAUSE for rejection in refusals)
+
+
+def _find(tx: Transaction, jobs: Sequence[_Ended]) -> set[int]:
+    if not jobs:
+        return set()
+    queues = {job.queue: tx.find_queue(job.queue) for job in jobs}
+    keys = {(queue.id, job.group_id) for job in jobs if (queue := queues[job.queue]) is not None}
+    rows = tx.db.run_rows("group_failures", sorted(keys)) if keys else []
+    by_group = {(queue_id, group_id): _Failures(*fields) for queue_id, group_id, *fields in rows}
+    overtaken = set()
+    for job in jobs:
+        queue = queues[job.queue]
+        if queue is None:
+            overtaken.add(job.number)  # A redrive creates it again, with one place per group.
+            continue
+        failures = by_group.get((queue.id, job.group_id), _Failures())
+        places = failures.own_concurrency or tx.controls(queue).settings.group_concurrency
+        if places == 1 and not failures.includes(job.number, job.finished_at_ms):
+            overtaken.add(job.number)
+    return overtaken
