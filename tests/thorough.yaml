@@ -180,6 +180,12 @@ node:
     - DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=1000 make e2e-node ARGS="-k 'both_sides and bullmq-programs'"
     - ANVILMQ_TEST_TYPES=1000 make e2e-node ARGS="-k 'suite and values'"
 
+group-order:
+  tests: 20 further histories of groups with one place, with the workers of both SDKs
+  needs: [Node.js]
+  run:
+    - ANVILMQ_TEST_HISTORIES=20 ANVILMQ_TEST_SEED=1000 make e2e-node ARGS="-k test_group_order"
+
 proxies:
   tests: Both SDKs behind nginx, HAProxy and Traefik, across restarts, dropped connections and large results
   needs: [Debian, micromamba, Node.js]

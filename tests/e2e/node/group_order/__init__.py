@@ -1,0 +1,1 @@
+"""Generated histories of groups with one place, for the workers of both SDKs."""
