@@ -144,7 +144,7 @@ spec:
                   concurrency:
                     type: integer
                     format: int64
-                    description: Maximum number of running jobs per group. Defaults to 1.
+                    description: Maximum number of running or suspended jobs per group. Defaults to 1.
                     minimum: 1
                     maximum: 10000
                   rateLimit:

@@ -33,7 +33,7 @@ class QueueSettings(TypedDict, total=False):
         max_completed: Number of completed jobs to keep, or 0 for no limit. Defaults to 1,000,000.
         max_failed: Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no
             limit.
-        group_concurrency: Maximum number of running jobs per group. Defaults to 1.
+        group_concurrency: Maximum number of running or suspended jobs per group. Defaults to 1.
         group_rate_limit: Rate limit for each group. None removes the limit.
         on_group_failure: Whether a group continues (the default) or halts after one of its jobs
             fails permanently.

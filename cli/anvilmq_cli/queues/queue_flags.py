@@ -47,7 +47,8 @@ class _SettingFlags(TypedDict):
         ),
     ]
     group_concurrency: Annotated[
-        int | None, option("--group-concurrency N", "Maximum number of running jobs per group.")
+        int | None,
+        option("--group-concurrency N", "Maximum number of running or suspended jobs per group."),
     ]
     group_rate_limit: Annotated[
         str | None,

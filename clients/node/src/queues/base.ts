@@ -28,7 +28,7 @@ export interface QueueSettings {
   keepFailed?: number;
   /** A grouped job cannot start until this long after its `orderMs`. */
   orderingDelayMs?: number;
-  /** Maximum number of active jobs per group. */
+  /** Maximum number of active or suspended jobs per group. */
   groupConcurrency?: number;
   /**
    * The queue that receives a dead letter with the same payload whenever a job fails permanently.
