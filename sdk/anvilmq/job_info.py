@@ -187,7 +187,7 @@ class JobInfo[A, R]:
         self.flow_id: str | None = job.flow_id or None
         self.scheduler: str | None = job.scheduler or None
         self.idempotency_key: str | None = job.idempotency_key or None
-        self.custom_id: str | None = job.custom_id or None
+        self.custom_id: str | None = job.custom_id or job.former_custom_id or None
 
     def __repr__(self) -> str:
         return f"<JobInfo {self.id} {self.queue}/{self.name} {self.state}>"

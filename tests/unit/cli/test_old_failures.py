@@ -2,6 +2,7 @@
 
 import pytest
 
+from anvilmq import Anvil, JobInfo
 from tests.support.rules import rule
 
 pytestmark = rule("1.12")
@@ -30,6 +31,13 @@ def test_old_failure_is_listed_and_retried_by_its_id(shell, broker):
     assert "kept as an old failure" in shell.run(f"job get {old}").out
     assert "no such image" in shell.run("job errors").out
     assert shell.run(f"job retry {old}").code == 0
+
+
+def test_old_failure_still_shows_its_custom_id(shell, broker):
+    old = broker.add_failed(custom_id="payout-17")
+    broker.advance(30 * DAY_S)
+    assert "payout-17" in shell.run(f"job get {old}").out
+    assert JobInfo(broker.job(old), Anvil().ref("mail", "send")).custom_id == "payout-17"
 
 
 def test_daily_retry_succeeds_if_only_old_failures_match(shell, broker):

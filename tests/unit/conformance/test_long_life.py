@@ -34,9 +34,13 @@ async def live_one_day(api, name):
 
 
 async def measure(api):
-    """Return the number of job rows, and the number of statements that a start runs."""
+    """Return the number of job rows, and the number of statements that a start runs.
+
+    Old failures have a limit of their own, in bytes. Each is a run with two steps.
+    """
     await api.engine.settle()
-    jobs, database = len(api.store.export()["jobs"]), Mock(wraps=api.store.database)
+    tables, database = api.store.export(), Mock(wraps=api.store.database)
+    jobs = len(tables["jobs"]) - 3 * len(tables["old_failures"])
     recovery.recover(database)
     await api.restart()
     return jobs, len(database.method_calls)

@@ -37,7 +37,7 @@ SELECT reached.job_id FROM reached CROSS JOIN old_failures AS o ON o.job_id = re
 -- name: old_failures_in_queue
 -- List a queue's old failures.
 -- params: queue_id small, page small
-SELECT job_id FROM old_failures WHERE queue_id IN (:queue_id) ORDER BY queue_id, job_id LIMIT :page;
+SELECT job_id FROM old_failures WHERE queue_id IN (:queue_id) AND size > 0 ORDER BY queue_id, job_id LIMIT :page;
 
 -- name: oldest_failures
 -- List the oldest of the old failures, with their sizes.

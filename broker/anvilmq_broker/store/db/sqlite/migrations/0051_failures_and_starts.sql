@@ -6,9 +6,10 @@ CREATE TABLE old_failures (
     size INTEGER NOT NULL
 ) STRICT;
 -- next
-CREATE INDEX old_failures_by_age ON old_failures (finished_at, job_id);
+-- Every row meets these conditions. They keep PostgreSQL from finding a job with a skip scan of either index.
+CREATE INDEX old_failures_by_age ON old_failures (finished_at, job_id) WHERE finished_at >= 0;
 -- next
-CREATE INDEX old_failures_of_queue ON old_failures (queue_id, job_id);
+CREATE INDEX old_failures_of_queue ON old_failures (queue_id, job_id) WHERE size > 0;
 -- next
 -- The starts since `past_starts` that do not count toward `max_starts`.
 ALTER TABLE jobs ADD COLUMN excused_starts INTEGER NOT NULL DEFAULT 0;
