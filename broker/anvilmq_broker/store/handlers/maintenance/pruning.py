@@ -53,7 +53,7 @@ def prune(tx: Transaction, command: Prune) -> Applied:
     )
     outcome += large_histories.prune(tx, limit)
     outcome += early_pruning.delete_old_failures(tx, old_failures.excess_bytes(tx))
-    # What deleted jobs have left behind goes first, because nobody can miss it.
+    # The remaining rows of deleted jobs go first, because no client can read them.
     if command.free_space and not sweep.has_leftovers:
         outcome += early_pruning.free_space(tx)
     return Applied(outcome, effects + released)
