@@ -55,10 +55,8 @@ class Worker:
         self.pools = pools
         self.notices: list[Notice] = []
 
-    def open(self, *resume: LeaseRef, supports_restart_grace: bool = False) -> Self:
-        message = OpenSession(
-            self.session, self.identity, self.pools, list(resume), supports_restart_grace
-        )
+    def open(self, *resume: LeaseRef, **capabilities: bool) -> Self:
+        message = OpenSession(self.session, self.identity, self.pools, list(resume), **capabilities)
         self.broker.attach(message, self.notices.append)
         return self
 

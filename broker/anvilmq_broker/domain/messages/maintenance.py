@@ -34,6 +34,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
         restored: Leases that were active in a restored backup.
         stoppable: The tokens in `timed_out` whose workers will report that the handler has stopped.
         handed_over: Returned jobs that stop waiting, because another worker has room for them.
+        disconnected: By token in `timed_out`, the time that an absent worker's lease has left.
     """
 
     stalled: list[LeaseRef] = []
@@ -46,6 +47,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
     restored: list[LeaseRef] = []
     stoppable: list[str] = []
     handed_over: list[Handover] = []
+    disconnected: dict[str, int] = {}
 
 
 class Trim(msgspec.Struct, frozen=True, array_like=True, tag=1_101):

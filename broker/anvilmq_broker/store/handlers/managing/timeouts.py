@@ -40,7 +40,10 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
             yield (
                 ref.number,
                 Reap(
-                    **{kind: [ref]}, stall_limits=command.stall_limits, stoppable=command.stoppable
+                    **{kind: [ref]},
+                    stall_limits=command.stall_limits,
+                    stoppable=command.stoppable,
+                    disconnected=command.disconnected,
                 ),
             )
 
@@ -58,7 +61,8 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     numbers += [ref.number for ref in (*command.expired, *command.parked, *command.handed_over)]
     jobs = {job.number: job for job in tx.load_many(numbers)}
     # These attempts have timed out, but stay active for now so that their handlers can stop.
-    stopping = _postpone_timeouts(tx, jobs, command)
+    waits_ms = _waits_for_handlers(tx, jobs, command)
+    stopping = _postpone_timeouts(tx, [jobs[number] for number in sorted(waits_ms)])
     jobs |= stopping
     changes = ChangeBuffer(tx, list(jobs.values()))
     _end_attempts(tx, changes, command, skipped_jobs=stopping)
@@ -70,7 +74,7 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
             changes.apply(change)
     # Overdue tells the engine how much longer each of those handlers has to stop.
     effects: list[Effect] = [
-        Overdue(job.token, execution.HANDLER_STOP_MS, is_grouped=bool(job.group_id))
+        Overdue(job.token, waits_ms[job.number], is_grouped=bool(job.group_id))
         for job in stopping.values()
         if job.token
     ]
@@ -148,28 +152,38 @@ def _requeue_after_delay(tx: Transaction, changes: ChangeBuffer, refs: Sequence[
             changes.apply(change)
 
 
-def _postpone_timeouts(tx: Transaction, jobs: Mapping[int, Job], command: Reap) -> dict[int, Job]:
-    """Keep timed-out attempts active, so that no other work starts beside their handlers.
+def _waits_for_handlers(tx: Transaction, jobs: Mapping[int, Job], command: Reap) -> dict[int, int]:
+    """Return, by job number, how long to wait for the handlers of timed-out attempts to stop.
 
-    That applies if the worker will report that the handler has stopped (rule 1.4), and with any
-    worker if the run holds a concurrency slot (rule 9.14). The jobs are marked as `timed_out`, and
-    returned by job number.
+    The broker waits if the worker will report that the handler has stopped, or if a group's worker
+    may still reconnect (rule 1.4). It waits for any worker if the run holds a concurrency slot
+    (rule 9.14).
     """
     stoppable = set(command.stoppable)
-    numbers = set()
+    waits_ms = {}
     others = []
     for lease in command.timed_out:
         job = jobs.get(lease.number)
         if job is None or job.token != lease.token:
             continue
         if lease.token in stoppable:
-            numbers.add(job.number)
+            waits_ms[job.number] = execution.HANDLER_STOP_MS
         elif not job.timed_out:
             others.append(job)
-    numbers |= slots.jobs_in_held_slots(tx, others)
-    stopping = {number: replace(jobs[number], timed_out=True) for number in sorted(numbers)}
+        if job.group_id and lease.token in command.disconnected:
+            waits_ms[job.number] = min(command.disconnected[lease.token], execution.HANDLER_STOP_MS)
+    in_slots = slots.jobs_in_held_slots(tx, others)
+    return waits_ms | dict.fromkeys(in_slots, execution.HANDLER_STOP_MS)
+
+
+def _postpone_timeouts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Job]:
+    """Keep timed-out attempts active, so that no other work starts beside their handlers.
+
+    The jobs are marked as `timed_out`, and returned by job number.
+    """
+    stopping = {job.number: replace(job, timed_out=True) for job in jobs}
     if stopping:
-        saving.save_without_events(tx, [(jobs[number], job) for number, job in stopping.items()])
+        saving.save_without_events(tx, [(job, stopping[job.number]) for job in jobs])
     for job in stopping.values():
         if job.group_id:
             _report_blocked_group(tx, job)
