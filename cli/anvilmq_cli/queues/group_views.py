@@ -19,7 +19,7 @@ _STATUSES: Final[dict[int, str]] = {
 }
 
 
-def view(now_ms: int) -> View[Group]:
+def view(queue: str, now_ms: int) -> View[Group]:
     return View(
         columns=(
             Column("GROUP", lambda group: group.group_id),
@@ -44,7 +44,7 @@ def view(now_ms: int) -> View[Group]:
             ("Status", _status(group)),
             ("Halted by", group.halted_by_job_id),
             ("Head", group.head_job_id),
-            ("Blocked", _explanation(group, now_ms)),
+            ("Blocked", _explanation(queue, group, now_ms)),
             ("Pending", str(group.pending)),
             ("Active", str(group.active)),
             ("Concurrency", str(group.concurrency)),
@@ -62,10 +62,11 @@ def _status(group: Group) -> str:
     return _STATUSES.get(group.head_wait.reason, "running" if group.active else "idle")
 
 
-def _explanation(group: Group, now_ms: int) -> str:
+def _explanation(queue: str, group: Group, now_ms: int) -> str:
     if not group.head_job_id or group.head_wait.reason == types.WAIT_REASON_NEXT:
         return ""
-    return job_reasons.explain_wait(types.Job(wait=group.head_wait), now_ms)
+    head = types.Job(queue=queue, group_id=group.group_id, wait=group.head_wait)
+    return job_reasons.explain_wait(head, now_ms)
 
 
 def _rate_limit(group: Group) -> str:

@@ -40,7 +40,7 @@ async def list_groups(
     """List the groups that have unfinished jobs or settings, sorted by ID."""
     request = pb.queue.ListGroupsRequest(queue=queue, group_id_prefix=prefix, blocked_only=blocked)
     async with _admin_for(cli, queue) as admin:
-        listing = cli.printer.listing(_view(cli))
+        listing = cli.printer.listing(_view(cli, queue))
         await paging.print_pages(
             listing, flags, admin.list_groups, request, lambda page: page.groups
         )
@@ -49,7 +49,7 @@ async def list_groups(
 async def get_group(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
     """Show a group's next job, its limits, and what is blocking it."""
     async with _admin_for(cli, queue) as admin:
-        cli.printer.one(await _fetch(admin, queue, group_id), _view(cli))
+        cli.printer.one(await _fetch(admin, queue, group_id), _view(cli, queue))
 
 
 async def set_group(
@@ -84,7 +84,7 @@ async def set_group(
     except ValueError as error:
         raise queue_flags.usage_error(error) from error
     async with _admin_for(cli, queue) as admin:
-        cli.printer.one((await admin.update_group(request)).group, _view(cli))
+        cli.printer.one((await admin.update_group(request)).group, _view(cli, queue))
 
 
 async def pause(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
@@ -162,7 +162,7 @@ def _report(cli: Cli, group_id: str, response: Message, note: str) -> None:
         cli.printer.ids([group_id], response)
 
 
-def _view(cli: Cli) -> View[pb.queue.Group]:
+def _view(cli: Cli, queue: str) -> View[pb.queue.Group]:
     from anvilmq_cli.queues import group_views
 
-    return group_views.view(cli.now_ms())
+    return group_views.view(queue, cli.now_ms())

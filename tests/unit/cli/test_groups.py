@@ -64,3 +64,10 @@ def test_bad_input_is_named_and_changes_nothing(shell, command, message):
     assert [line.split()[:4] for line in shell.run("group list q").lines[1:]] == [
         ["g", "ready", "1", "0/1"]
     ]
+
+
+@pytest.mark.parametrize("command", ["get mail 'acme inc'", "set mail 'acme inc' --concurrency 2"])
+def test_stopped_group_shows_a_command_that_resumes_it(shell, command):
+    shell.run("add mail send --group-id 'acme inc'")
+    shell.run("group pause mail 'acme inc'")
+    assert "`anvilmq group resume mail 'acme inc'`" in shell.run(f"group {command}").out
