@@ -171,3 +171,10 @@ async def test_repair_of_a_schedule_needs_no_consent(api):
     await api.engine.advance(2_000)
     (again,) = await api.claim(1, QUEUE)
     assert again.job_id == first.job_id
+
+
+def test_jobs_that_all_failed_run_in_order_if_the_first_retry_includes_overtaken_jobs(store):
+    store.add(*members("a1 a2 a3"))
+    fail_next(store, 3)
+    run_bulk(store, BulkAction.RETRY, states=FAILED, include_overtaken=True)
+    assert run_all(store) == "a1 a2 a3"
