@@ -103,6 +103,7 @@ FROM rows WHERE true
 ON CONFLICT (queue_id, group_id) DO UPDATE SET
     members = excluded.members, state = excluded.state, served_at = excluded.served_at, served_seq = excluded.served_seq,
     rate_at = excluded.rate_at, recent_starts = excluded.recent_starts, expires_at = excluded.expires_at,
+    previous_failed = CASE WHEN groups.served_seq = excluded.served_seq THEN groups.previous_failed ELSE groups.first_failed END,
     first_failed = CASE WHEN groups.served_seq = excluded.served_seq THEN groups.first_failed END,
     first_failed_at = CASE WHEN groups.served_seq = excluded.served_seq THEN groups.first_failed_at END;
 
@@ -113,7 +114,8 @@ ON CONFLICT (queue_id, group_id) DO UPDATE SET
 -- pairs: group_id text, seq int
 INSERT INTO groups (queue_id, group_id, served_seq) SELECT :queue_id, :group_id, :seq FROM rows WHERE true
 ON CONFLICT (queue_id, group_id) DO UPDATE SET
-    served_at = :now_ms, served_seq = excluded.served_seq, first_failed = NULL, first_failed_at = NULL, state = CASE
+    served_at = :now_ms, served_seq = excluded.served_seq,
+    previous_failed = groups.first_failed, first_failed = NULL, first_failed_at = NULL, state = CASE
     WHEN groups.members > 1 AND coalesce((
         SELECT m.id FROM jobs AS m WHERE m.queue_id = :queue_id AND m.group_id = groups.group_id AND GROUP_HEAD
         ORDER BY m.order_key, m.id LIMIT 1
@@ -172,7 +174,7 @@ ON CONFLICT (queue_id, group_id) DO UPDATE SET
 -- Get the fields of overtaken_jobs._Failures for the groups that have a row.
 -- rows: queue_id small, group_id text
 SELECT g.queue_id, g.group_id, g.concurrency, CASE WHEN g.halted_at IS NOT NULL THEN g.halted_by END, g.first_failed,
-    g.first_failed_at
+    g.first_failed_at, g.previous_failed
 FROM rows CROSS JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id;
 
 -- name: expired_groups
@@ -248,7 +250,7 @@ SELECT id, total FROM group_counts WHERE id > 0 ORDER BY id;
 -- Export all groups.
 SELECT
     queue_id, group_id, members, state, served_at, served_seq, recent_starts, rate_at, paused_at, halted_at, halted_by,
-    limited_until, concurrency, rate_max, rate_window_ms, expires_at, first_failed, first_failed_at
+    limited_until, concurrency, rate_max, rate_window_ms, expires_at, first_failed, first_failed_at, previous_failed
 FROM groups ORDER BY queue_id, group_id;
 
 -- name: derived_group_members_differ

@@ -6,9 +6,10 @@ from anvilmq_broker.domain.messages.admin import BulkAction, RedriveJob
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.groups import ResumeGroup, UpdateGroup
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter, ListJobs, RetryJob
+from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import State
 from tests.support.bulk_actions import bulk_batches, run_bulk
-from tests.support.bundles import QUEUE, fail, ref
+from tests.support.bundles import QUEUE, complete, fail, ref
 from tests.support.graphs import add_graph, step
 from tests.support.rules import rule
 from tests.unit.conformance.grouping import HALT, configure, member, members, run_all
@@ -144,6 +145,35 @@ def test_redrive_needs_force_only_for_an_overtaken_job(store, is_removed):
     assert needs_force(store.send(RedriveJob(first))) == "overtaken"
     assert store.send(RedriveJob(second)).warnings == ()
     assert "out of order" in store.send(RedriveJob(first, force=True)).warnings[0]
+
+
+@pytest.mark.parametrize("limits", [{}, {"group_rate_limit": RateLimit(1_000, 1_000)}])
+@pytest.mark.parametrize("route", ["retry", "redrive", "redrive of removed jobs"])
+def test_filter_keeps_the_order_of_consecutive_failures(store, route, limits):
+    configure(store, dead_letter_queue="dead", **limits)
+    jobs = store.add(*members("a1 a2 a3"))
+    fail_next(store, 3)
+    for job in jobs if "removed" in route else ():
+        store.send(DeleteJob(job))
+    action, selection = BulkAction.REDRIVE, {"queue": "dead"}
+    if route == "retry":
+        action, selection = BulkAction.RETRY, {"states": FAILED}
+    (result,) = bulk_batches(store, action, **selection)
+    assert (result.changed, result.overtaken) == (0, 3)
+    run_bulk(store, action, include_overtaken=True, **selection)
+    assert run_all(store) == "a1 a2 a3"
+
+
+@pytest.mark.parametrize("limits", [{}, {"group_rate_limit": RateLimit(1_000, 1_000)}])
+def test_filter_retries_the_latest_failure_each_time_if_it_follows_a_success(store, limits):
+    configure(store, **limits)
+    store.add(*members("a1 a2 a3"))
+    fail_next(store)
+    store.settle(complete(store.start()))
+    for _ in range(3):
+        fail_next(store)
+        (result,) = bulk_batches(store, BulkAction.RETRY, states=FAILED)
+        assert (result.changed, result.overtaken) == (1, 1)
 
 
 def test_step_of_a_graph_needs_the_same_consent(store):

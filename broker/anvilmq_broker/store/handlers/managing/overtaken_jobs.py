@@ -29,6 +29,7 @@ class _Failures(NamedTuple):
     halted_by: int | None = None
     first_failed: int | None = None
     first_failed_at: int | None = None
+    previous_failed: int | None = None
 
     def includes(self, number: int, finished_at_ms: int) -> bool:
         if number in (self.halted_by, self.first_failed):
@@ -36,6 +37,15 @@ class _Failures(NamedTuple):
         if self.first_failed is None or self.first_failed_at is None:
             return False
         return number > self.first_failed and finished_at_ms >= self.first_failed_at
+
+    def follows_failure(self, number: int) -> bool:
+        """Return whether the job started directly after an earlier job's failure.
+
+        A filter skips that earlier job. Retrying only this one would reverse their order for good.
+        """
+        if self.previous_failed is None or number == self.halted_by:
+            return False
+        return self.previous_failed < number
 
 
 class _Ended(NamedTuple):
@@ -45,25 +55,26 @@ class _Ended(NamedTuple):
     finished_at_ms: int
 
 
-def among(tx: Transaction, jobs: Iterable[Job]) -> list[Job]:
-    """Return the jobs that may have been overtaken."""
+def among(tx: Transaction, jobs: Iterable[Job], *, by_filter: bool) -> list[Job]:
+    """Return the jobs that may have been overtaken, or that a filter must keep behind such jobs."""
     candidates = [job for job in jobs if has_lost_its_turn(job)]
     ended = [_Ended(job.queue, job.group_id, job.number, job.finished_at_ms) for job in candidates]
-    numbers = _find(tx, ended)
+    numbers = _find(tx, ended, by_filter=by_filter)
     return [job for job in candidates if job.number in numbers]
 
 
-def includes_removed(tx: Transaction, failed: FailedJob) -> bool:
+def includes_removed(tx: Transaction, failed: FailedJob, *, by_filter: bool) -> bool:
     """Return whether the removed job behind a dead letter may have been overtaken."""
     options = failed.options
     if not options.group_id:
         return False
     ended = _Ended(options.queue, options.group_id, failed.ref.number, finished_at_ms=0)
-    return bool(_find(tx, [ended]))
+    return bool(_find(tx, [ended], by_filter=by_filter))
 
 
-def problem(group_id: str) -> str:
-    return f"would run out of order, because a later job of group {group_id!r} may have run"
+def problem(group_id: str, *, by_filter: bool) -> str:
+    cause = f"would run out of order, because a later job of group {group_id!r} may have run"
+    return f"{cause} or an earlier one has failed" if by_filter else cause
 
 
 def warning(ref: JobRef, group_id: str) -> str:
@@ -76,7 +87,7 @@ def count(refusals: Iterable[Rejection]) -> int:
     return sum(rejection.metadata.get("needs_force") == CAUSE for rejection in refusals)
 
 
-def _find(tx: Transaction, jobs: Sequence[_Ended]) -> set[int]:
+def _find(tx: Transaction, jobs: Sequence[_Ended], *, by_filter: bool) -> set[int]:
     if not jobs:
         return set()
     queues = {job.queue: tx.find_queue(job.queue) for job in jobs}
@@ -91,6 +102,7 @@ def _find(tx: Transaction, jobs: Sequence[_Ended]) -> set[int]:
             continue
         failures = by_group.get((queue.id, job.group_id), _Failures())
         places = failures.own_concurrency or tx.controls(queue).settings.group_concurrency
-        if places == 1 and not failures.includes(job.number, job.finished_at_ms):
+        is_latest = failures.includes(job.number, job.finished_at_ms)
+        if places == 1 and (not is_latest or (by_filter and failures.follows_failure(job.number))):
             overtaken.add(job.number)
     return overtaken

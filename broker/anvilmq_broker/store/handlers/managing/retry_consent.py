@@ -28,13 +28,13 @@ def plan(tx: Transaction, command: RetryJob | RetryFlow) -> Plan | Rejection:
         planned = retry_plans.for_job(tx, command)
     if isinstance(planned, Rejection):
         return planned
-    overtaken = _overtaken(tx, planned)
+    overtaken = _overtaken(tx, planned, by_filter=False)
     if not command.force:
         accepts_disorder = isinstance(command, RetryJob) and command.include_overtaken
         rejection = _check(tx, command, planned)
         if rejection is None and overtaken and not accepts_disorder:
             job = overtaken[0]
-            problem = overtaken_jobs.problem(job.group_id)
+            problem = overtaken_jobs.problem(job.group_id, by_filter=False)
             rejection = rejections.retry_needs_force(job, overtaken_jobs.CAUSE, problem)
         elif rejection is not None and overtaken:
             # Forcing the retry would accept both objections.
@@ -48,25 +48,28 @@ def plan(tx: Transaction, command: RetryJob | RetryFlow) -> Plan | Rejection:
 
 def keep_order(tx: Transaction, planned: Plan | Rejection) -> Plan | Rejection:
     """Reject the plan of a filter if it would run a job that may have been overtaken."""
-    if isinstance(planned, Rejection) or not (overtaken := _overtaken(tx, planned)):
+    if isinstance(planned, Rejection):
         return planned
-    return _skipped_for_order(overtaken[0])
+    overtaken = _overtaken(tx, planned, by_filter=True)
+    return _skipped_for_order(overtaken[0]) if overtaken else planned
 
 
 def refused_for_order(tx: Transaction, jobs: list[Job]) -> dict[int, Rejection]:
     """Return a rejection for each of a filter's jobs that may have been overtaken."""
-    return {job.number: _skipped_for_order(job) for job in overtaken_jobs.among(tx, jobs)}
+    overtaken = overtaken_jobs.among(tx, jobs, by_filter=True)
+    return {job.number: _skipped_for_order(job) for job in overtaken}
 
 
-def _overtaken(tx: Transaction, planned: Plan) -> list[Job]:
+def _overtaken(tx: Transaction, planned: Plan, *, by_filter: bool) -> list[Job]:
     """Return the overtaken jobs that a plan runs again, or deletes in order to add them again."""
     done = {step.number for step in planned.done}
     jobs = [job for reset in planned.resets for job in (*reset.jobs, *reset.removed)]
-    return overtaken_jobs.among(tx, [job for job in jobs if job.number not in done])
+    repeated = [job for job in jobs if job.number not in done]
+    return overtaken_jobs.among(tx, repeated, by_filter=by_filter)
 
 
 def _skipped_for_order(job: Job) -> Rejection:
-    problem = overtaken_jobs.problem(job.group_id)
+    problem = overtaken_jobs.problem(job.group_id, by_filter=True)
     remedy = overtaken_jobs.FILTER_REMEDY
     return rejections.retry_needs_force(job, overtaken_jobs.CAUSE, problem, remedy)
 

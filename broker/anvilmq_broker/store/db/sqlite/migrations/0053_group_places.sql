@@ -11,3 +11,6 @@ CREATE INDEX jobs_group_suspended ON jobs (queue_id, group_id, run_at, id)
 ALTER TABLE groups ADD COLUMN first_failed INTEGER;
 -- next
 ALTER TABLE groups ADD COLUMN first_failed_at INTEGER;
+-- next
+-- The value that first_failed had before the group's last start.
+ALTER TABLE groups ADD COLUMN previous_failed INTEGER;
