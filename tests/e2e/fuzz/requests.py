@@ -141,6 +141,8 @@ class Requests:
                 return abs(choose(INTEGERS)) % 2**32
             case FieldDescriptor.TYPE_UINT64:
                 return abs(choose(INTEGERS))
+            case FieldDescriptor.TYPE_FIXED64:
+                return choose(INTEGERS) % 2**64
             case FieldDescriptor.TYPE_INT32:
                 return max(-(2**31), min(2**31 - 1, choose(INTEGERS)))
             case _:
