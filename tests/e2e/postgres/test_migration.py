@@ -20,6 +20,7 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.attempts import LogLine, Report
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.domain.messages.jobs import DeleteJob
 from anvilmq_broker.domain.messages.maintenance import StoreRestartGraces
 from anvilmq_broker.domain.messages.run_records import RunRecord, UpdateRunRecords
 from anvilmq_broker.domain.messages.schedulers import (
@@ -145,7 +146,23 @@ def leave_waiting_letter(driver, name):
         driver.settle(fail(delivery, non_retryable=True))
 
 
+def leave_old_failure(driver, name):
+    driver.add(new_job(name))
+    driver.settle(fail(driver.start(name), non_retryable=True))
+    driver.clock.advance(8 * 86_400_000)
+    driver.prune_all()
+
+
+def leave_log_of_deleted_job(driver, name):
+    job = driver.add_one(queue=name)
+    delivery = driver.start(name)
+    driver.send(Report(lease(delivery), "50", [LogLine(1, "info", "deleted later")]))
+    driver.settle(complete(delivery))
+    driver.send(DeleteJob(job))
+
+
 def use_every_feature(store, name):
+    leave_old_failure(store, f"{name}-old")
     keep_scheduled_run(store, f"kept-{name}")
     store.send(configure(name, group_concurrency=2))
     jobs = [
@@ -185,6 +202,7 @@ def use_every_feature(store, name):
     store.send(TriggerScheduler(name, "manual"))
     store.send(UpsertScheduler(name, spec(every_ms=2_000)))
     store.send(DeleteScheduler("deleted"))
+    leave_log_of_deleted_job(store, f"{name}-deleted")
     leave_waiting_letter(store, f"{name}-failing")
     store.store.cache.deferred.add(store.store.database, RecomputeGroups(name))
     return active
