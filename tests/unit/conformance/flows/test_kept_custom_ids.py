@@ -54,7 +54,7 @@ async def test_nested_step_of_a_failed_run_frees_its_id_after_a_day(api):
     added = await add(api)
     assert await api.work() == ["sync"]
     assert (await api.call("GetJob", queue=QUEUE, custom_id="acme")).job.job_id == added.job_id
-    assert (await api.job(kept.job_id)).custom_id == "acme"
+    assert (await api.job(kept.job_id)).former_custom_id == "acme"
 
 
 async def test_step_holds_its_id_until_the_retention_of_its_failed_parent_ends(api):

@@ -50,7 +50,10 @@ def workload(store, width, on_failure, grouped):
     def branch(n):
         options = {"key": f"{width}-{n}", "singleton": n % 2 == 0, "on_failure": on_failure}
         leaf = node(
-            "leaf", policy=policy(max_stalled=0), group_id=f"g{n}" if grouped else "", **options
+            "leaf",
+            policy=policy(max_stalled=0),
+            group_id=f"g{width}-{n}" if grouped else "",
+            **options,
         )
         return node(f"branch-{n}", leaf, queue="parents", **options)
 
