@@ -649,6 +649,8 @@ async def test_handler_in_a_group_times_out_with_its_attempt_in_a_partition(shop
     await shop.start(call_late, lease_ms=200_000, attempt_timeout_ms=60_000, group_id="north")
     shop.site.nodes[0].link.cut()
     await shop.site.advance(66)
+    assert (await shop.site.job(shop.job_id)).state == types.JOB_STATE_ACTIVE
+    await shop.site.advance(30)  # The group waits that long for the worker to reconnect.
     assert (await shop.site.job(shop.job_id)).state == types.JOB_STATE_FAILED
     assert shop.job.cause == "attempt_timeout"
 
