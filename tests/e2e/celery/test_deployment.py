@@ -50,7 +50,7 @@ def test_tokens_and_tls_come_from_the_usual_variables(tmp_path, monkeypatch):
 
 def test_a_worker_runs_on_the_released_broker(tmp_path, journal):
     with System("anvilmq", tmp_path, {"PYTHONPATH": released_path(tmp_path)}) as system:
-        assert '"schema_version": 41' in system.broker.log.read_text()
+        assert '"schema_version": 49' in system.broker.log.read_text()
         system.start_worker("-c", "1", "-E", "-n", "new@test")
         assert get((tasks.flaky.s(journal, 1) | add.s(10))()) == 11
         assert system.app.control.ping() == [{"new@test": {"ok": "pong"}}]
