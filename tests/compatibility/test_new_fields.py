@@ -79,7 +79,7 @@ def test_each_new_field_is_refused_or_known_to_be_safe():
 
 
 def test_only_the_new_value_of_an_enum_is_refused(monkeypatch):
-    # A value that the previous broker knows stands in for a new one.
+    # A value that the previous broker supports is used in place of a new one.
     value = "RepairInclusion.REPAIR_INCLUSION_OLD_QUEUE"
     monkeypatch.setitem(versions.NEW_FIELDS, value, "including old-queue in a repair")
     request = RepairSchedulerRequest(include=["REPAIR_INCLUSION_MISSED"])

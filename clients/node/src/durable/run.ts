@@ -348,7 +348,7 @@ export class Run implements DurableHooks {
 
   /**
    * A processor that uses `compensate` has said which of its steps undo work, so its job ends as
-   * cancelled. The timeline then shows the refusal instead of a compensation that is done.
+   * cancelled. The timeline then shows that error instead of a compensation that is done.
    */
   #saveRefusal(): void {
     if (!this.#refusal || !this.#hasCompensated) return;

@@ -1,7 +1,7 @@
 """Finds the jobs that a retry may run after a later job of their group (rule 3.9).
 
 The later jobs may have been deleted, so they cannot be the evidence. Instead, a group notes the
-failures since its last start, and any job that it does not vouch for may have been overtaken.
+failures since its last start, and any job that is not among them may have been overtaken.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FILTER_REMEDY: Final = "name it by its ID, or include overtaken jobs"
 
 
 class _Failures(NamedTuple):
-    """What a group's row says about the jobs that have ended since its last start."""
+    """The columns of a group that record the jobs that have ended since its last start."""
 
     own_concurrency: int | None = None
     halted_by: int | None = None
@@ -82,9 +82,9 @@ def warning(ref: JobRef, group_id: str) -> str:
     return f"job {job_id} runs out of order if a later job of group {group_id!r} has run"
 
 
-def count(refusals: Iterable[Rejection]) -> int:
+def count(rejections: Iterable[Rejection]) -> int:
     """Return how many of the rejections are for overtaken jobs."""
-    return sum(rejection.metadata.get("needs_force") == CAUSE for rejection in refusals)
+    return sum(rejection.metadata.get("needs_force") == CAUSE for rejection in rejections)
 
 
 def _find(tx: Transaction, jobs: Sequence[_Ended], *, by_filter: bool) -> set[int]:
