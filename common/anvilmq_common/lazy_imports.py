@@ -10,7 +10,8 @@ import functools
 import sys
 from collections.abc import Callable
 
-_Filter = Callable[[str | None, str, object], bool]
+_Names = tuple[str, ...] | None
+_Filter = Callable[[str | None, str, _Names], bool]
 
 
 @functools.cache
@@ -21,7 +22,7 @@ def exempt_anvilmq() -> None:
 
 
 def _may_be_lazy(
-    application_filter: _Filter | None, importer: str | None, imported: str, names: object
+    application_filter: _Filter | None, importer: str | None, imported: str, names: _Names
 ) -> bool:
     if importer and (importer.startswith("anvilmq") or importer.endswith("_pb2")):
         return False
