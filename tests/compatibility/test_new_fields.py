@@ -24,6 +24,11 @@ SAFE_TO_IGNORE = {
     # The previous release always includes overtaken jobs.
     "RetryJobsRequest.include_overtaken",
     "RedriveJobsRequest.include_overtaken",
+    # They are sent only inside `SchedulerSpec.after`, which is refused.
+    "SchedulerDependency.scheduler",
+    "SchedulerDependency.latest_only",
+    # Only the broker sets it.
+    "RunHealth.awaited_input",
 }
 """The new request fields that the previous broker may ignore."""
 
