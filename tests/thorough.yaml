@@ -80,6 +80,11 @@ on-call:
     - ANVILMQ_TEST_DATE_SEEDS=3000 make unit ARGS=tests/simulation/test_billed_dates.py
     - $BIN/python -m tests.support.shards tests.simulation.on_call --seeds 1000 --postgres-every 50
 
+dependencies:
+  tests: 1,000 histories of four schedules that wait for each other, judged by their effects
+  run:
+    - ANVILMQ_TEST_DIAMONDS=1000 make unit ARGS=tests/simulation/dependencies
+
 sequences:
   tests: Every sequence of up to three actions on four schedules, judged by its effects
   run:

@@ -78,6 +78,7 @@ class Reason(StrEnum):
     BROKER_UPGRADING = "BrokerUpgrading"
     TEMPLATE_NOT_READY = "TemplateNotReady"
     TEMPLATE_IN_USE = "TemplateInUse"
+    DEPENDENCY_CYCLE = "DependencyCycle"
     # FlowRun: Succeeded
     SUCCEEDED = "Succeeded"
     FAILED = "Failed"
@@ -100,6 +101,7 @@ class Reason(StrEnum):
     NO_HANDLER = "NoHandler"
     RUN_BLOCKED = "RunBlocked"
     AWAITING_SLOT = "AwaitingSlot"
+    AWAITING_INPUT = "AwaitingInput"
     NO_RESULT = "NoResult"
     # JobScheduler: Overdue
     OVERDUE = "Overdue"
@@ -181,6 +183,7 @@ WAITING: Final = frozenset(
         Reason.BROKER_DENIED,
         Reason.BROKER_UPGRADING,
         Reason.TEMPLATE_NOT_READY,
+        Reason.DEPENDENCY_CYCLE,
         Reason.CRON_JOB_ACTIVE,
     }
 )
@@ -290,6 +293,7 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
                 Reason.NO_HANDLER,
                 Reason.RUN_BLOCKED,
                 Reason.AWAITING_SLOT,
+                Reason.AWAITING_INPUT,
                 Reason.OVERDUE,
             }
         ),

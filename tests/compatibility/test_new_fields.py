@@ -27,8 +27,14 @@ SAFE_TO_IGNORE = {
     # They are sent only inside `SchedulerSpec.after`, which is refused.
     "SchedulerDependency.scheduler",
     "SchedulerDependency.latest_only",
-    # Only the broker sets it.
+    # In the previous release, no scheduler has dependents.
+    "GetSchedulerRequest.include_dependents",
+    # Only the broker sets them.
     "RunHealth.awaited_input",
+    "RunHealth.awaited_tick",
+    "TickName.scheduler",
+    "TickName.at_ms",
+    "TickName.local",
 }
 """The new request fields that the previous broker may ignore."""
 

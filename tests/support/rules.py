@@ -4,7 +4,7 @@ from typing import Final
 
 import pytest
 
-_RULES_IN_SECTION: Final = {1: 25, 2: 3, 3: 9, 4: 3, 5: 9, 6: 22, 8: 9, 9: 15, 10: 14}
+_RULES_IN_SECTION: Final = {1: 25, 2: 3, 3: 9, 4: 3, 5: 9, 6: 23, 8: 9, 9: 15, 10: 14}
 
 RULES: Final[tuple[str, ...]] = (
     *(

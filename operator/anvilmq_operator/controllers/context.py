@@ -278,9 +278,10 @@ class Context:
             before.get("status"),
             after.get("status"),
         ):
-            await self.events.post(
-                resource, after["reason"], after["message"], warning=after["status"] == Status.FALSE
-            )
+            # A wait for another scheduler is part of an ordinary night.
+            is_routine = after["reason"] == Reason.AWAITING_INPUT
+            is_warning = after["status"] == Status.FALSE and not is_routine
+            await self.events.post(resource, after["reason"], after["message"], warning=is_warning)
 
     async def _report_transition(self, resource: model.Resource, status: Mapping[str, Any]) -> None:
         """Log a status transition and post the matching Event."""

@@ -148,6 +148,8 @@ class Registry:
         self.rejected: dict[model.Key, Rejection] = {}
         self.stored: dict[model.Key, Stored | None] = {}
         """The broker's copy of each resource as a resync fetched it, or None if it has none."""
+        self.in_cycles: set[model.Key] = set()
+        """The schedulers that were rejected because they would wait for themselves."""
         self.sent: set[model.Key] = set()
         """The definitions that this process has sent. One is removed if its broker goes down or its
         template changes.
@@ -216,6 +218,7 @@ class Registry:
         self.rejected.pop(key, None)
         self.stored.pop(key, None)
         self.sent.discard(key)
+        self.in_cycles.discard(key)
         self.flows.pop(key, None)
         self.dry_runs.pop(key, None)
         self.upsert_warnings.pop(key, None)

@@ -34,6 +34,7 @@ _BY_REASON: Final[Mapping[str, Reason]] = {
     "OWNED_BY_CRD": Reason.NAME_CONFLICT,
     "TEMPLATE_IN_USE": Reason.TEMPLATE_IN_USE,
     "TEMPLATE_NOT_FOUND": Reason.TEMPLATE_NOT_READY,
+    "DEPENDENCY_CYCLE": Reason.DEPENDENCY_CYCLE,
     "REVISION_MISMATCH": Reason.TEMPLATE_NOT_READY,
 }
 _BY_CLASS: Final[tuple[tuple[type[errors.AnvilError], Reason], ...]] = (

@@ -57,6 +57,10 @@ def scheduler(
         max_catch_up_runs=spec.max_catch_up_runs,
         starting_deadline_ms=_ms(spec.starting_deadline_seconds),
     )
+    for dependency in spec.after:
+        message.after.add(
+            scheduler=dependency.scheduler, latest_only=dependency.require == "Latest"
+        )
     if job is not None:
         message.job.data = references.unescape(message.job.data.decode()).encode()
     if job is not None and has_handler:

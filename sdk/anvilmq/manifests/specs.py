@@ -112,6 +112,13 @@ class FlowTarget(_Spec, frozen=True):
     params: dict[str, Any] = msgspec.field(default_factory=dict)
 
 
+class Dependency(_Spec, frozen=True):
+    """A scheduler that another one runs after."""
+
+    scheduler: str
+    require: Literal["All", "Latest"] = "All"
+
+
 class SchedulerSpec(_Spec, frozen=True):
     """The spec of a JobScheduler."""
 
@@ -138,6 +145,7 @@ class SchedulerSpec(_Spec, frozen=True):
     overdue_after_seconds: PositiveSeconds = 0
     waiting_runs: Literal["All", "Latest"] | None = None
     history: History | None = None
+    after: Annotated[list[Dependency], Meta(max_length=20)] = msgspec.field(default_factory=list)
 
 
 class Param(_Spec, frozen=True):

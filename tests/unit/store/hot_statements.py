@@ -12,11 +12,12 @@ COLD: Final = {
     "delete_all_restart_graces",
     "flag_restored_run_records",
     "flag_restored_ticks",
+    "list_dependents",
     "rewind_waits",
     "templates_mentioning",
 }
-"""Statements for startup, shutdown, storage, clock steps and new templates, which may scan a table,
-as checks and exports do.
+"""Statements for startup, shutdown, storage, clock steps, new templates and the list of a
+scheduler's dependents, which may scan a table, as checks and exports do.
 """
 
 

@@ -109,12 +109,15 @@ class Run(msgspec.Struct, frozen=True):
         values["run.previousDate"] = self.previous_date
         return values
 
-    def after(self, previous_ms: int | None) -> Run:
-        """Return the run with the time and date of its previous tick, if it has one."""
+    def after(self, previous_ms: int | None, zone: str = "") -> Run:
+        """Return the run with the time and date of its previous tick, if it has one.
+
+        `zone` gives that tick its date. After an edit, it can differ from the run's own.
+        """
         if previous_ms is None:
             return self
         time = run_placeholders.format_time(previous_ms)
-        date = known_date(previous_ms, self.zone) or ""
+        date = known_date(previous_ms, zone) or ""
         return replace(self, previous_time=time, previous_date=date)
 
     def like(self, source: RunSource) -> Run:

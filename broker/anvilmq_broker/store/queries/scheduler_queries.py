@@ -38,7 +38,12 @@ from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.queries import name_scans, records
-from anvilmq_broker.store.rows import definition_scopes, scheduler_results, scheduler_rows
+from anvilmq_broker.store.rows import (
+    definition_scopes,
+    dependencies,
+    scheduler_results,
+    scheduler_rows,
+)
 
 PAGE_BYTES: Final = 3 << 20
 """Maximum size of the stored specs on a page. A larger scheduler gets a page to itself."""
@@ -64,7 +69,10 @@ def get_scheduler(
     )
     visible = [run for run in runs if queue_scope.allowed(run.queue, query.allowed)]
     (scheduler,) = _with_undone(db, [record(db, stored.definition, now_ms)])
-    return SchedulerFound(scheduler, visible)
+    dependents = []
+    if query.include_dependents:
+        dependents = dependencies.dependents(db, query.name, query.allowed)
+    return SchedulerFound(scheduler, visible, dependents=dependents)
 
 
 def _recent_runs(

@@ -131,7 +131,9 @@ def _put_spec(db: Database, stored: Stored) -> None:
     )
     queue = definition.spec.job.queue if definition.spec.job else None
     template = definition.spec.flow.template if definition.spec.flow else None
-    db.run("set_scheduler_target", stored.number, queue, template)
+    names = [dependency.scheduler for dependency in definition.spec.after]
+    runs_after = f" {' '.join(names)} " if names else None
+    db.run("set_scheduler_target", stored.number, queue, template, runs_after)
 
 
 def _state_row(number: int, definition: Scheduler) -> tuple[Scalar, ...]:

@@ -16,3 +16,9 @@ DELETE FROM past_timings WHERE scheduler_id = :scheduler_id AND until_ms <= (
     SELECT p.until_ms FROM past_timings AS p WHERE p.scheduler_id = :scheduler_id
     ORDER BY p.until_ms DESC LIMIT 1 OFFSET :kept
 );
+
+-- name: past_timings_of
+-- Get the schedules that these schedulers had before their edits.
+-- each: name text
+SELECT s.name, s.id, p.until_ms, p.timing
+FROM rows CROSS JOIN schedulers AS s ON s.name = :name CROSS JOIN past_timings AS p ON p.scheduler_id = s.id;

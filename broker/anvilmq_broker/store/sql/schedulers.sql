@@ -59,9 +59,15 @@ UPDATE scheduler_specs SET owner = :owner WHERE scheduler_id = (SELECT id FROM s
 UPDATE schedulers SET waited_until_ms = :now_ms WHERE id = :id;
 
 -- name: set_scheduler_target
--- Copy a scheduler's queue or template from its spec. They are indexed, so a tick does not write them.
--- params: id int, queue text, template text
-UPDATE schedulers SET queue = :queue, template = :template WHERE id = :id;
+-- Copy a scheduler's queue or template, and its `after`, from its spec. They are indexed, so a tick does not write them.
+-- params: id int, queue text, template text, runs_after text
+UPDATE schedulers SET queue = :queue, template = :template, runs_after = :runs_after WHERE id = :id;
+
+-- name: list_dependents
+-- Get the first schedulers that run after another. Only those that have `after` are examined.
+-- params: spaced_name text, page small
+SELECT name FROM schedulers INDEXED BY schedulers_with_inputs
+WHERE runs_after IS NOT NULL AND instr(runs_after, :spaced_name) > 0 ORDER BY name LIMIT :page;
 
 -- name: save_schedulers
 -- Save the tick times and counters of schedulers. Suspending or rescheduling one forgets the run that it still owes.

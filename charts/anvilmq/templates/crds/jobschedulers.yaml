@@ -281,6 +281,31 @@ spec:
                   started, and Forbid delays it instead of skipping it. Defaults to Latest for a pod or http that has no
                   delay, and otherwise to All.
                 enum: [All, Latest]
+              after:
+                type: array
+                description: >-
+                  Schedulers in this namespace whose ticks must be done before a tick of this one starts. If both
+                  schedules tick at most once a day, a date waits for the same date. A scheduler that does not exist
+                  yet makes the ticks wait, and does not affect Ready.
+                maxItems: 20
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [scheduler]
+                items:
+                  type: object
+                  description: A scheduler to wait for.
+                  required: [scheduler]
+                  properties:
+                    scheduler:
+                      type: string
+                      description: Name of the scheduler.
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    require:
+                      type: string
+                      description: >-
+                        With All, every one of its ticks since this scheduler's previous tick must be done. With
+                        Latest, its latest tick or any later one is enough. Defaults to All.
+                      enum: [All, Latest]
               overdueAfterSeconds:
                 type: integer
                 format: int64

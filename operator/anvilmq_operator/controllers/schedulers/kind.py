@@ -22,6 +22,8 @@ MAX_WARNINGS: Final = 16
 
 
 class SchedulerKind(Kind):
+    resync_reasons = (*Kind.resync_reasons, Reason.DEPENDENCY_CYCLE)
+
     def __init__(self, ctx: Context, resource: model.Resource, broker: view.BrokerView) -> None:
         super().__init__(ctx, resource, broker)
         self._entry = ctx.registry.entries.get(resource.key)
@@ -34,8 +36,15 @@ class SchedulerKind(Kind):
         request = definitions.scheduler_request(self.resource, ctx.settings.manager)
         # An unchanged resource stays Ready, even if its broker has lost it.
         request.reject_mistakes = plan.is_changed(self.resource)
-        response = await ctx.brokers.call(self.namespace, Admin.upsert_scheduler, request)
+        try:
+            response = await ctx.brokers.call(self.namespace, Admin.upsert_scheduler, request)
+        except errors.InvalidArgument as error:
+            if self.verdict(error).reason is Reason.DEPENDENCY_CYCLE:
+                ctx.registry.in_cycles.add(self.resource.key)
+            raise
         await tick_warnings.post(ctx, self.resource, response.warnings)
+        if response.outcome == types_pb2.UPSERT_OUTCOME_UPDATED:
+            _retry_cycles(ctx, self.namespace)
         return plan.stored_of(
             response.scheduler, ctx.registry.pooled_queues(self.namespace)
         ), response.outcome
@@ -44,6 +53,7 @@ class SchedulerKind(Kind):
     async def delete(ctx: Context, namespace: str, name: str, owner: types_pb2.Owner) -> None:
         request = pb.DeleteSchedulerRequest(name=name, owner=owner, allow_missing=True)
         await ctx.brokers.call(namespace, Admin.delete_scheduler, request)
+        _retry_cycles(ctx, namespace)
 
     async def complete_status(
         self, status: dict[str, Any] | None, stored: plan.Stored | None
@@ -99,6 +109,13 @@ class SchedulerKind(Kind):
             # The broker still runs the previous version, so keep reporting those runs.
             return plan.with_runs(resource, dict(resource.status), stored, now)
         return None
+
+
+def _retry_cycles(ctx: Context, namespace: str) -> None:
+    """Queue the schedulers that closed a cycle, because one commit can reverse a dependency."""
+    for key in [key for key in ctx.registry.in_cycles if key.namespace == namespace]:
+        ctx.registry.in_cycles.remove(key)
+        ctx.queue.add(key)
 
 
 async def _describe_or_fall_back(

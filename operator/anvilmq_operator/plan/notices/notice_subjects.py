@@ -24,7 +24,12 @@ from anvilmq_proto.v1 import system_service_pb2, types_pb2
 
 BACKFILL_FAILED: Final = "BackfillFailed"
 REPAIR_STOPPED: Final = "RepairStopped"
-_CAUSED_BY_USER: Final = (Reason.RUN_CANCELLED, Reason.CANCELLED, Reason.AWAITING_SLOT)
+_CAUSED_BY_USER: Final = (
+    Reason.RUN_CANCELLED,
+    Reason.CANCELLED,
+    Reason.AWAITING_SLOT,
+    Reason.AWAITING_INPUT,
+)
 """These follow from a user's own action or limit, so they need no notice."""
 
 

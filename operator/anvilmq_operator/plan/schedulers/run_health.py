@@ -100,7 +100,8 @@ def condition(
     is in trouble.
     """
     detail = f": {health.last_message}" if health.last_message else ""
-    also_waiting = f"; {slot_wait}" if slot_wait else ""
+    input_wait = f"a tick is waiting for {health.awaited_input}" if health.awaited_input else ""
+    also_waiting = "".join(f"; {wait}" for wait in (slot_wait, input_wait) if wait)
     if health.blocked.reason:
         blocker = blockers.reported(health.blocked)
     elif health.unserved_queue:
@@ -120,7 +121,9 @@ def condition(
     elif hazard is not None:
         outcome = Status.FALSE, hazard.reason, hazard.message + also_waiting
     elif slot_wait:
-        outcome = Status.FALSE, Reason.AWAITING_SLOT, slot_wait
+        outcome = Status.FALSE, Reason.AWAITING_SLOT, also_waiting.removeprefix("; ")
+    elif input_wait:
+        outcome = Status.FALSE, Reason.AWAITING_INPUT, input_wait
     elif health.last_result == types_pb2.JOB_STATE_CANCELLED:
         outcome = Status.FALSE, Reason.RUN_CANCELLED, f"the last run was cancelled{detail}"
     elif health.last_result == types_pb2.JOB_STATE_COMPLETED:

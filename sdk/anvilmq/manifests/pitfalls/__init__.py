@@ -92,6 +92,11 @@ def _of_template(spec: Mapping[str, Any], templates: Mapping[str, Outline]) -> I
 def _of_scheduler(spec: Mapping[str, Any], templates: Mapping[str, Outline]) -> Iterator[str]:
     if spec.get("concurrencyPolicy") == "Replace" and "flow" in spec:
         yield from workspaces.replacement_warnings(spec["flow"]["templateRef"]["name"], templates)
+    if spec.get("after") and (deadline_s := spec.get("startingDeadlineSeconds")):
+        yield (
+            "startingDeadlineSeconds: also limits the wait for `after`, so a tick is missed if its "
+            f"inputs take more than {deadline_s} seconds; remove it unless that is intended"
+        )
     yield from foreign_references.warnings(spec)
     job = _job_of(spec)
     yield from pod_references.scheduler_warnings(job)

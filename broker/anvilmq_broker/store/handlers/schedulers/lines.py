@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.schedules.facts import OpenRun, Tick
+from anvilmq_broker.domain.schedules.facts import Finding, OpenRun, Tick
 from anvilmq_broker.domain.schedules.scheduler import Plan
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.rows.scheduler_rows import Stored
@@ -25,6 +25,7 @@ class Line:
         ticks: The due ticks that have yet to be decided, oldest first.
         records: The records of those that have one, by time.
         waiting: The waiting list, by time.
+        missing_inputs: What each due tick lacks, by time, if the scheduler has `after`.
         is_held: Whether a repair has held the regular ticks back until now.
         is_repairs_turn: Whether it still does so, although its next run could not start yet.
         awaits_render: Whether the repair waits for its template to be rendered.
@@ -41,6 +42,7 @@ class Line:
         self.ticks = deque[Tick]()
         self.records: dict[int, TickRecord] = {}
         self.waiting: dict[int, TickRecord] = {}
+        self.missing_inputs: dict[int, list[Finding]] = {}
         self.open_runs: list[OpenRun] = []
         self.is_held = False
         self.is_repairs_turn = False

@@ -18,7 +18,6 @@ from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
-from anvilmq_broker.domain.schedules.timeline import previous_tick
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
@@ -26,6 +25,7 @@ from anvilmq_broker.store.handlers.flows import flows, rendering
 from anvilmq_broker.store.handlers.managing import cancellations
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows.definition_scopes import RunInputs
+from anvilmq_broker.store.rows.periods import Periods
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
 
@@ -81,6 +81,7 @@ class RunStarter:
         self.passes_left = MAX_PASSES
         self._tx = tx
         self._inputs = RunInputs(tx.db, definitions)
+        self._periods = Periods(tx.db, definitions)
 
     def render(self, definition: Scheduler, tick: int, number: int) -> list[NewNode] | Rejection:
         """Return the nodes of the run whose root job will have this number."""
@@ -145,7 +146,7 @@ class RunStarter:
 
     def _run_info(self, definition: Scheduler, tick: int, number: int) -> template.Run:
         run = template.Run(ids.encode(self._tx.now_ms, number), tick, definition.spec.time_zone)
-        return run.after(previous_tick(definition.spec, tick, is_manual=self._is_manual))
+        return run.after(*self._periods.previous_tick(definition, tick, is_manual=self._is_manual))
 
     def _render_flow(
         self, scheduler: str, target: FlowTarget, run: template.Run
@@ -206,7 +207,9 @@ class RunStarter:
         # scheduler's number, so that it does not count as one of the scheduler's regular runs.
         scheduler_number = NO_SCHEDULER if run.is_backfill else run.scheduler.number
         zone = definition.spec.time_zone
-        previous_ms = previous_tick(definition.spec, run.tick, is_manual=self._is_manual)
+        previous_ms, previous_zone = self._periods.previous_tick(
+            definition, run.tick, is_manual=self._is_manual
+        )
         origin = Origin(
             scheduler_number,
             definition.name,
@@ -214,7 +217,7 @@ class RunStarter:
             template.known_date(run.tick, zone),
             has_other_inputs=1 if run.has_other_inputs else None,
             previous_ms=previous_ms,
-            previous_date=template.known_date(previous_ms, zone) if previous_ms else None,
+            previous_date=template.known_date(previous_ms, previous_zone) if previous_ms else None,
         )
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)

@@ -1,2 +1,4 @@
--- The schema is unchanged. An earlier release must refuse this database, because it would ignore a scheduler's `after`.
-SELECT 1;
+-- The names in a scheduler's `after`, each between spaces, or NULL. An earlier release would ignore `after`.
+ALTER TABLE schedulers ADD COLUMN runs_after TEXT;
+-- next
+CREATE INDEX schedulers_with_inputs ON schedulers (name) WHERE runs_after IS NOT NULL;
