@@ -34,6 +34,7 @@ nav:
       - howto/queues.md
       - howto/schedule-jobs.md
       - howto/recover-scheduled-runs.md
+      - howto/chain-schedules.md
       - howto/manage-jobs.md
       - howto/events.md
   - Workflows:

@@ -210,7 +210,11 @@ class Specs:
             "schedule": {"every_ms": 4_000, "limit": 3},
             "concurrency_policy": self.pick(1, 2, 3, 3, 4),
         }
-        return {"name": self.pick(*KEYS), "spec": spec}
+        name = self.pick(*KEYS)
+        # Waiting only for an earlier name cannot form a cycle.
+        if name != KEYS[0] and self.use("after", 0.2):
+            spec["after"] = [{"scheduler": KEYS[0], "latest_only": self.flip()}]
+        return {"name": name, "spec": spec}
 
     def queue_config(self):
         rate = {"max": 2, "window_ms": 2_000}

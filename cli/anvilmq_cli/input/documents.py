@@ -48,6 +48,11 @@ class Entry[T](msgspec.Struct, frozen=True):
         """The kind of an AnvilMQ resource, or an empty string for any other document."""
         return _kind(self.document)
 
+    @property
+    def namespace(self) -> str:
+        """The namespace that a resource names, or an empty string."""
+        return _namespace(self.document)
+
     def explain(self, message: str) -> str:
         """Rewrite the protobuf field paths in a message to match this document."""
         return field_paths.translate(message, self.document)
@@ -124,7 +129,7 @@ def reject_duplicates[T](
     for index, entry in enumerate(entries):
         if not isinstance(entry.value, ManifestError):
             name = name_of(entry.value)
-            namespace = _namespace(entry.document) if per_namespace else ""
+            namespace = entry.namespace if per_namespace else ""
             if (namespace, name) in seen:
                 error = ManifestError(f"name: duplicate {kind} name {name!r}")
                 checked[index] = Entry(entry.where, error, entry.document)

@@ -147,7 +147,7 @@ class DevManifests:
         suspended unless --schedules is set. The broker is already running, so a scheduler may have
         fired just before it is deleted or suspended. Such runs are cancelled.
         """
-        schedulers = self._plan.bundle.of(JOB_SCHEDULER)
+        schedulers = applying.in_dependency_order(self._plan.bundle.of(JOB_SCHEDULER))
         names = [scheduler.name for scheduler in schedulers]
         for removed in set(state.schedulers) - set(names):
             with contextlib.suppress(errors.NotFound):

@@ -87,6 +87,8 @@ async def prepare(
             )
         for warning in await applying.apply_scheduler(admin, entry, is_suspended=True):
             cli.terminal.error(f"warning: {warning}")
+        if after := [dependency["scheduler"] for dependency in entry.spec.get("after") or ()]:
+            cli.terminal.note(f"{entry.name} runs alone, without waiting for {', '.join(after)}")
         return TriggerSchedulerRequest(name=entry.name, tick_at_ms=at_ms)
     # `attribute_errors` rewrites a rejection to name its source, which is the FlowRun's file or a
     # command-line option.

@@ -196,6 +196,9 @@ async def backfill(
     dry_run: Annotated[
         bool, option("--dry-run", "List the scheduled times without starting any runs.")
     ] = False,
+    force: Annotated[
+        bool, option("--force", "Also run the times whose inputs from `after` are not done.")
+    ] = False,
     yes: Yes = False,
 ) -> int:
     """Run a schedule for each of its scheduled times in a past range.
@@ -217,5 +220,6 @@ async def backfill(
         parallel=parallel,
         run_key=values.key("--run-key", run_key),
         dry_run=dry_run,
+        force=force,
         ask=not yes,
     )

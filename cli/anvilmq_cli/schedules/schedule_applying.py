@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from anvilmq import errors
-from anvilmq.manifests import validation
+from anvilmq.manifests import dependencies, validation
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.calls import applying
 from anvilmq_cli.input import documents, pool_lint, queue_lint, run_lint
@@ -14,7 +17,7 @@ from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output import lint_report
 from anvilmq_cli.output.lint_report import Verdict
 from anvilmq_cli.output.messages import describe_error
-from anvilmq_cli.schedules import schedule_files, views
+from anvilmq_cli.schedules import dependency_lint, schedule_files, views
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
 if TYPE_CHECKING:
@@ -35,10 +38,14 @@ _AT_ONCE: Final = 32
 async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
     """Upsert the schedules in the files and return the exit code."""
 
+    entries = _in_dependency_order(_entries(cli, files))
+    after = _after_by_name(entries)
+
     async def upsert(admin: Admin, scheduler: pb.Scheduler) -> pb.UpsertSchedulerResponse:
-        response = await admin.upsert_scheduler(
-            pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=dry_run, reject_mistakes=True)
+        request = pb.UpsertSchedulerRequest(
+            scheduler=scheduler, dry_run=dry_run, reject_mistakes=True
         )
+        response = await _upsert(admin, request, after)
         _print_warnings(cli, response)
         if response.scheduler.spec.suspended and not scheduler.spec.HasField("suspended"):
             cli.terminal.note(
@@ -49,14 +56,53 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
             # The schedule is already stored, so a failure to fetch its warnings must not fail the
             # command.
             with contextlib.suppress(errors.CallError):
-                request = pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=1)
-                for warning in (await admin.preview_schedule(request)).warnings:
+                preview = pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=1)
+                for warning in (await admin.preview_schedule(preview)).warnings:
                     cli.terminal.note(f"warning: {scheduler.name}: {warning}")
         return response
 
-    entries = _entries(cli, files)
+    at_once = 1 if any(after.values()) else _AT_ONCE
     view = views.outcomes(cli.now_ms())
-    return await applying.apply(cli, entries, view, upsert, dry_run=dry_run, at_once=_AT_ONCE)
+    return await applying.apply(cli, entries, view, upsert, dry_run=dry_run, at_once=at_once)
+
+
+def _after_by_name(entries: list[Entry[pb.Scheduler]]) -> dict[str, list[str]]:
+    schedulers = [entry.value for entry in entries if isinstance(entry.value, pb.Scheduler)]
+    return {one.name: [other.scheduler for other in one.spec.after] for one in schedulers}
+
+
+def _in_dependency_order(entries: list[Entry[pb.Scheduler]]) -> list[Entry[pb.Scheduler]]:
+    """Put each schedule after those that it waits for, and make a cycle an error."""
+    cycles = dependency_lint.find_cycles(entries)
+    if cycles:
+        return [
+            replace(entry, value=ManifestError(cycles[entry.where]))
+            if entry.where in cycles
+            else entry
+            for entry in entries
+        ]
+    by_name = {
+        entry.value.name: entry for entry in entries if isinstance(entry.value, pb.Scheduler)
+    }
+    if len(by_name) < len(entries):
+        return entries  # Some are invalid, so none is applied.
+    return [by_name[name] for name in dependencies.in_order(_after_by_name(entries))]
+
+
+async def _upsert(
+    admin: Admin, request: pb.UpsertSchedulerRequest, names: Collection[str]
+) -> pb.UpsertSchedulerResponse:
+    """Send one of the schedules with these names, which have no cycle among themselves."""
+    try:
+        return await admin.upsert_scheduler(request)
+    except errors.InvalidArgument as error:
+        if not request.dry_run or error.reason != "DEPENDENCY_CYCLE":
+            raise
+    # A dry run has not stored the other schedules, which may remove the opposite dependency.
+    after = request.scheduler.spec.after
+    for dependency in [one for one in after if one.scheduler in names]:
+        after.remove(dependency)
+    return await admin.upsert_scheduler(request)
 
 
 async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int:
@@ -75,12 +121,18 @@ async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int
     warnings: dict[str, list[str]] = {}
     is_checked = True
     if server:
+        names = _after_by_name(entries).keys()
         async with cli.admin() as admin:
             for entry in entries:
                 if isinstance(entry.value, pb.Scheduler):
-                    await _check_on_server(cli, admin, entry, entry.value, problems, warnings)
+                    await _check_on_server(
+                        cli, admin, entry, entry.value, names, problems, warnings
+                    )
     else:
         is_checked = _check_offline(cli, entries, problems, warnings)
+        for where, messages in dependency_lint.find_unknown_names(entries).items():
+            warnings.setdefault(where, []).extend(messages)
+    problems = dependency_lint.find_cycles(entries) | problems
     templates = schedule_files.template_outlines(entry.document for entry in all_entries)
     verdicts = []
     for entry in entries:
@@ -130,13 +182,14 @@ async def _check_on_server(
     admin: Admin,
     entry: Entry[pb.Scheduler],
     scheduler: pb.Scheduler,
+    names: Collection[str],
     problems: dict[str, str],
     warnings: dict[str, list[str]],
 ) -> None:
     warnings[entry.where] = []
     request = pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=True, reject_mistakes=True)
     try:
-        _print_warnings(cli, await admin.upsert_scheduler(request))
+        _print_warnings(cli, await _upsert(admin, request, names))
     except errors.OwnedByCrd as error:
         # The broker checks ownership last, so the file is valid but must be applied with kubectl.
         # That is no mistake in a manifest.

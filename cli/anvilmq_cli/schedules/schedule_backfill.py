@@ -43,6 +43,7 @@ async def run(
     parallel: int,
     run_key: str,
     dry_run: bool,
+    force: bool,
     ask: bool,
 ) -> int:
     """Run a schedule for each of its times from `start` to `end`, and return the exit code.
@@ -53,7 +54,7 @@ async def run(
         response = await admin.get_scheduler(GetSchedulerRequest(name=name))
         schedule = response.scheduler.spec.schedule
         try:
-            backfill = Backfill(name, parallel, run_key)
+            backfill = Backfill(name, parallel, run_key, force=force)
             runs = await backfilling.plan(
                 admin.preview_schedule,
                 schedule,
@@ -72,6 +73,10 @@ async def run(
                 exits.FAILED, f"error: {name} has no scheduled times in this range{hint}"
             )
         previewed = await backfilling.with_outcomes(admin.list_ticks, name, runs)
+        previewed = await backfilling.with_inputs(
+            admin.trigger_scheduler, response.scheduler, previewed
+        )
+        _check_inputs(cli, previewed, is_refused=not (force or dry_run))
         _suggest_repair(cli, name, previewed, start, end, schedule.time_zone)
         _announce_or_confirm(cli, name, previewed, dry_run=dry_run, ask=ask)
         if dry_run:
@@ -84,6 +89,21 @@ async def run(
     return exits.FAILED if any(run.state in _UNSUCCESSFUL for run in runs) else exits.SUCCESS
 
 
+def _check_inputs(cli: Cli, runs: list[BackfillRun], *, is_refused: bool) -> None:
+    """Name the first missing input. With `is_refused`, raise CommandExit before any run starts."""
+    lacking = [run for run in runs if run.awaited_input]
+    if not lacking:
+        return
+    first = lacking[0]
+    problem = (
+        f"the inputs of {_count(lacking)} are not done. "
+        f"The run for {first.tick_at.isoformat()} needs {first.awaited_input}."
+    )
+    if is_refused:
+        raise exits.CommandExit(exits.CONFLICT, f"error: {problem} To start anyway, use --force.")
+    cli.terminal.error(f"warning: {problem}")
+
+
 def _suggest_repair(
     cli: Cli,
     name: str,
@@ -94,13 +114,18 @@ def _suggest_repair(
 ) -> None:
     """If the range mixes completed times with others, name the command that runs only those."""
     outcomes = {run.earlier_outcome for run in runs}
-    if "completed" not in outcomes or outcomes.isdisjoint(_REPAIRABLE):
+    is_mixed = "completed" in outcomes and not outcomes.isdisjoint(_REPAIRABLE)
+    is_retimed = any(run.overlapped_outcome for run in runs)
+    if not (is_mixed or is_retimed):
         return
+    problem = "a backfill repeats the times that have completed"
+    if is_retimed:
+        problem = "a backfill uses the current schedule, but this range had other ticks"
     command = f"anvilmq schedule repair {name} --from {start.in_zone(time_zone).isoformat()}"
     if end is not None:
         command += f" --to {end.in_zone(time_zone).isoformat()}"
     cli.terminal.note(
-        "a backfill repeats the times that have completed; to run only the failed, missed and "
+        f"{problem}; to run only the failed, missed and "
         f"skipped ones, use `{command} --include missed,skipped`"
     )
 
@@ -114,6 +139,8 @@ def _announce_or_confirm(
     scope = f"{_count(runs)} of {name} from {first_time} to {last_time}"
     if completed := sum(run.earlier_outcome == "completed" for run in runs):
         scope += f", although {completed} of these times already completed"
+    if overlapping := sum(run.overlapped_outcome == "completed" for run in runs):
+        scope += f", which may repeat completed work in {overlapping} of their periods"
     for run in runs:
         time = run.tick_at.isoformat()
         if run.earlier_outcome == "unfinished":
@@ -196,7 +223,7 @@ def _print_summary(cli: Cli, runs: list[BackfillRun]) -> None:
 
 
 def _as_json(run: BackfillRun) -> dict[str, object]:
-    return {
+    fields: dict[str, object] = {
         "tickAt": run.tick_at.isoformat(),
         "id": run.id,
         "state": run.state,
@@ -204,6 +231,8 @@ def _as_json(run: BackfillRun) -> dict[str, object]:
         "message": run.message,
         "earlierOutcome": run.earlier_outcome,
     }
+    optional = {"warning": run.warning, "awaitedInput": run.awaited_input}
+    return fields | {name: text for name, text in optional.items() if text}
 
 
 def _count(runs: list[BackfillRun]) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from anvilmq.tooling import (
     job_reasons,
     proto_values,
@@ -18,7 +20,7 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
 
-def view(now_ms: int, slot_wait: str = "") -> View[pb.Scheduler]:
+def view(now_ms: int, slot_wait: str = "", dependents: Sequence[str] = ()) -> View[pb.Scheduler]:
     """Return the view for schedules, with times relative to `now_ms`."""
     return View(
         columns=(
@@ -51,7 +53,7 @@ def view(now_ms: int, slot_wait: str = "") -> View[pb.Scheduler]:
             Column("MISSED", lambda scheduler: str(scheduler.missed_count), wide=True),
             Column("OWNER", proto_values.owner_text, wide=True),
         ),
-        details=lambda scheduler: details(scheduler, now_ms, slot_wait),
+        details=lambda scheduler: details(scheduler, now_ms, slot_wait, dependents),
         name=lambda scheduler: scheduler.name,
     )
 
@@ -76,7 +78,9 @@ def outcomes(now_ms: int) -> View[pb.UpsertSchedulerResponse]:
     )
 
 
-def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[tuple[str, str]]:
+def details(
+    scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "", dependents: Sequence[str] = ()
+) -> list[tuple[str, str]]:
     """Return the labels and values that `schedule get` prints."""
     spec, schedule, health = scheduler.spec, scheduler.spec.schedule, scheduler.health
     return [
@@ -95,6 +99,8 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
         ("Start", time_text.relative(schedule.start_at_ms, now_ms)),
         ("End", time_text.relative(schedule.end_at_ms, now_ms)),
         ("Jitter", f"up to {time_text.exact(schedule.jitter_ms)}" if schedule.jitter_ms else ""),
+        ("After", ", ".join(map(schedule_text.dependency, spec.after))),
+        ("Needed by", ", ".join(dependents)),
         ("Next", time_text.relative(scheduler.next_tick_at_ms, now_ms)),
         ("Last", time_text.relative(scheduler.last_tick_at_ms, now_ms)),
         (
@@ -123,6 +129,7 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
             if health.unserved_queue
             else slot_wait,
         ),
+        ("Waiting for", health.awaited_input),
         ("Advice", old_queue_advice(scheduler)),
         ("Blocked", job_reasons.describe_blocked(health.blocked)),
         ("Not completed", undone_ticks.describe(scheduler)),
@@ -190,6 +197,8 @@ def _result(scheduler: pb.Scheduler) -> str:
     ]
     if conditions and conditions[0] in ("blocked", "no_worker", "overdue", "repair_stopped"):
         return conditions[0].replace("_", " ")
+    if scheduler.health.awaited_input and not scheduler.health.consecutive_failures:
+        return "awaiting input"
     return _last_result(scheduler)
 
 

@@ -40,6 +40,7 @@ import {
   POLICIES,
   type RepeatOptions,
   storeScheduler,
+  toDependencies,
   toSchedule,
 } from "./producer/schedulers";
 import { type FlowQuery, readFlow } from "./queries/flows";
@@ -209,6 +210,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
       schedule: toSchedule(repeat),
       flow,
       concurrencyPolicy: repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy],
+      after: toDependencies(repeat),
     };
     if ((await findScheduler(this[internal.connection], id))?.spec?.job) {
       const message = `scheduler '${id}' belongs to a queue. Use an ID that is unique across queues and flows`;

@@ -22,6 +22,7 @@ import {
   POLICIES,
   type RepeatOptions,
   storeScheduler,
+  toDependencies,
   toSchedule,
 } from "./producer/schedulers";
 import { listJobs } from "./queries/listing";
@@ -369,6 +370,7 @@ export class Queue<
       schedule,
       job: rejectMistakes ? { ...job, data: withoutReferences(job.data) } : job,
       concurrencyPolicy,
+      after: toDependencies(repeat),
     };
     const request = { scheduler: { name: id, spec }, rejectMistakes };
     return fromScheduler(await storeScheduler(this[internal.connection], request));

@@ -202,6 +202,29 @@ test("a scheduler follows a business calendar", async (t) => {
   }
 });
 
+test("a scheduler waits for another", async (t) => {
+  t.mock.method(process, "emitWarning", () => {});
+  const { queue } = setup(t);
+  const [report, missing] = [`${queue.name}-report`, `${queue.name}-import`];
+  const stored = await queue.upsertJobScheduler(report, { every: 200, after: [missing] });
+  assert.deepEqual(stored.after, { [missing]: "all" });
+  await until(async () => (await queue.getJobScheduler(report))?.awaitedInput !== undefined);
+  const { awaitedInput = "", iterationCount } = (await queue.getJobScheduler(report)) ?? {};
+  assert.match(awaitedInput, new RegExp(`^scheduler ${missing}, which does not exist`));
+  assert.equal(iterationCount, 0);
+
+  const after = { [missing]: "latest" } as const;
+  assert.deepEqual((await queue.upsertJobScheduler(report, { every: 200, after })).after, after);
+  for (const [repeat, message] of [
+    [{ every: 200, after: missing }, /repeat.after: must be an array of IDs or an object/],
+    [{ every: 200, after: { sync: true } }, /repeat.after.sync: must be one of all, latest/],
+    [{ every: 200, after: [report] }, /cannot run after itself/],
+  ] as [object, RegExp][]) {
+    await assert.rejects(queue.upsertJobScheduler(report, repeat), message);
+  }
+  await queue.removeJobScheduler(report);
+});
+
 test("waiting for a job can time out or be aborted", async (t) => {
   const job = await setup(t).queue.add("job", null);
   await assert.rejects(job.waitUntilFinished({ timeout: 20 }), { reason: "WAIT_TIMEOUT" });

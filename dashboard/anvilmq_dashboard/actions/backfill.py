@@ -19,7 +19,7 @@ from anvilmq.tooling import backfilling, proto_values
 from anvilmq_dashboard.actions import bulk
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest
-from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, Schedule
+from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, Scheduler
 from anvilmq_proto.v1.types_pb2 import JobState
 
 _LABELS: Final = {
@@ -81,13 +81,13 @@ async def _outcome(admin: Admin, job_id: str) -> str:
 
 
 async def show_form(context: Context) -> Response:
-    return context.render(
-        "backfill.html", operation=None, schedule=await _schedule(context), labels=_LABELS
-    )
+    schedule = (await _scheduler(context)).spec.schedule
+    return context.render("backfill.html", operation=None, schedule=schedule, labels=_LABELS)
 
 
 async def preview(context: Context) -> Response:
-    schedule, form = await _schedule(context), dict(await context.form())
+    scheduler = await _scheduler(context)
+    form = dict(await context.form())
     try:
         start = datetime.fromisoformat(form.get("start", ""))
         end = datetime.fromisoformat(form["end"]) if form.get("end") else None
@@ -98,11 +98,16 @@ async def preview(context: Context) -> Response:
         ) from None
     try:
         runs = await backfilling.plan(
-            context.admin.preview_schedule, schedule, start, end, context.info.now_at_ms
+            context.admin.preview_schedule,
+            scheduler.spec.schedule,
+            start,
+            end,
+            context.info.now_at_ms,
         )
         runs = await backfilling.with_outcomes(
             context.admin.list_ticks, context.param("name"), runs
         )
+        runs = await backfilling.with_inputs(context.admin.trigger_scheduler, scheduler, runs)
         operation = _Operation(context.param("name"), runs, parallel, form.get("run_key", ""))
     except backfilling.InvalidOption as error:
         raise HTTPException(400, f"{_LABELS[error.option]}: {error.problem}.") from None
@@ -111,6 +116,6 @@ async def preview(context: Context) -> Response:
     return bulk.begin(context, operation)
 
 
-async def _schedule(context: Context) -> Schedule:
+async def _scheduler(context: Context) -> Scheduler:
     response = await context.admin.get_scheduler(GetSchedulerRequest(name=context.param("name")))
-    return response.scheduler.spec.schedule
+    return response.scheduler

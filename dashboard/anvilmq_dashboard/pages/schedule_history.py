@@ -13,7 +13,7 @@ from starlette.exceptions import HTTPException
 from anvilmq.tooling import tick_history
 from anvilmq.tooling.run_times import InvalidOption
 from anvilmq_dashboard.pages import lookups
-from anvilmq_dashboard.presentation import tick_calendar
+from anvilmq_dashboard.presentation import tick_calendar, ticks
 from anvilmq_dashboard.presentation.tick_calendar import Calendar, Day
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
@@ -49,6 +49,7 @@ class History(NamedTuple):
         day: The day that the URL selects, if any.
         page: The listed ticks, which are those of `day` or else the latest ones.
         stored_runs: The listed runs that the user can still open, by ID.
+        waits: What a tick of each recent day is waiting for, if that is another scheduler's tick.
     """
 
     time_zone: str
@@ -57,6 +58,7 @@ class History(NamedTuple):
     day: Day | None
     page: scheduler_api.ListTicksResponse
     stored_runs: dict[str, types.Job]
+    waits: dict[date, str]
     page_size: int = _PAGE_SIZE
 
 
@@ -76,7 +78,16 @@ async def load(context: Context, name: str, recent_runs: Sequence[types.Job]) ->
         calendar.day(selected) if selected else None,
         page,
         await _stored_runs(context, page, recent_runs),
+        _waits(latest),
     )
+
+
+def _waits(page: scheduler_api.ListTicksResponse) -> dict[date, str]:
+    return {
+        ticks.tick_date(tick.at_ms, tick.time_zone or page.time_zone): tick.message
+        for tick in page.ticks
+        if tick.HasField("awaited_tick")
+    }
 
 
 async def _list_ticks(
@@ -99,8 +110,8 @@ async def _list_ticks(
     return await context.admin.list_ticks(request)
 
 
-def _durations(ticks: Sequence[scheduler_api.Tick]) -> Durations:
-    finished = [tick for tick in reversed(ticks) if tick.finished_at_ms and tick.run_id]
+def _durations(latest: Sequence[scheduler_api.Tick]) -> Durations:
+    finished = [tick for tick in reversed(latest) if tick.finished_at_ms and tick.run_id]
     return Durations([(tick, tick_history.duration_ms(tick)) for tick in finished])
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.local import steps
 from anvilmq.local.bundle import Bundle, Resource
-from anvilmq.manifests import convert, definitions, field_paths, resources
+from anvilmq.manifests import convert, definitions, dependencies, field_paths, resources
 from anvilmq.manifests.resources import FLOW_TEMPLATE, QUEUE
 from anvilmq_proto.v1.flow_template_service_pb2 import (
     RunFlowTemplateRequest,
@@ -51,6 +51,16 @@ class Definitions:
         for queue, request in self._queues:
             with blamed_on(queue):
                 await admin.apply_queue(request)
+
+
+def in_dependency_order(schedulers: Iterable[Resource]) -> list[Resource]:
+    """Put each scheduler after those that it waits for."""
+    by_name = {scheduler.name: scheduler for scheduler in schedulers}
+    after = {
+        name: [dependency["scheduler"] for dependency in scheduler.spec.get("after") or ()]
+        for name, scheduler in by_name.items()
+    }
+    return [by_name[name] for name in dependencies.in_order(after)]
 
 
 async def apply_scheduler(admin: Admin, scheduler: Resource, *, is_suspended: bool) -> list[str]:

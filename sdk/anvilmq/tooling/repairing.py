@@ -99,6 +99,8 @@ class RepairPlan(msgspec.Struct, frozen=True):
         trigger_ids: The IDs of the completed runs among `manual_runs`, newest first.
         manual_runs: The manual runs that may have done the work of a tick that is not done.
         unrecorded: Up to 20 periods of the range that have no records. Only a backfill runs them.
+        released: Up to 100 waiting ticks of other schedulers that start if the repair succeeds,
+            each as its scheduler's name and its time.
     """
 
     ticks: list[PlannedTick]
@@ -108,6 +110,7 @@ class RepairPlan(msgspec.Struct, frozen=True):
     trigger_ids: list[str]
     manual_runs: tuple[ManualRun, ...] = ()
     unrecorded: tuple[UnrecordedPeriod, ...] = ()
+    released: tuple[tuple[str, datetime], ...] = ()
 
 
 class SharedNote(NamedTuple):
@@ -173,6 +176,9 @@ def read_plan(response: pb.RepairSchedulerResponse) -> RepairPlan:
         trigger_ids=list(response.trigger_ids),
         manual_runs=tuple(tick_history.read_manual_run(run, zone) for run in response.manual_runs),
         unrecorded=unrecorded,
+        released=tuple(
+            (tick.scheduler, datetime.fromisoformat(tick.local)) for tick in response.released_ticks
+        ),
     )
 
 

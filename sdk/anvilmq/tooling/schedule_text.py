@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq_proto.v1.scheduler_service_pb2 import Schedule
+from anvilmq_proto.v1.scheduler_service_pb2 import Schedule, SchedulerDependency
 
 
 def expressions(schedule: Schedule) -> str:
@@ -20,3 +20,8 @@ def with_rules(schedule: Schedule) -> str:
     if schedule.exclude_dates:
         rules.append("with excluded dates")
     return f"{expressions(schedule)} ({', '.join(rules)})" if rules else expressions(schedule)
+
+
+def dependency(message: SchedulerDependency) -> str:
+    """Return the name of a scheduler that another one runs after, with any special requirement."""
+    return f"{message.scheduler} (latest tick)" if message.latest_only else message.scheduler

@@ -103,6 +103,7 @@ SCHEDULERS = [
         "starting_deadline_ms": 6_000,
         "suspended": True,
         "overdue_after_ms": 7_000,
+        "after": [{"scheduler": "import"}, {"scheduler": "sync", "latest_only": True}],
         "description": "d",
     },
     {"schedule": {"cron": "0 9 1 * *", **CALENDAR, **BOUNDS}, "job": LIFO},

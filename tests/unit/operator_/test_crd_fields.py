@@ -42,6 +42,7 @@ SCHEDULER_EDITS = {
     "startingDeadlineSeconds": (CRON, 60),
     "waitingRuns": (CRON, "Latest"),
     "overdueAfterSeconds": (CRON, 60),
+    "after": (CRON, [{"scheduler": "import"}]),
     "history": (FLOW, {"completed": 1}),
     "catchUpPolicy": (CRON, "None"),
     "maxCatchUpRuns": (CRON | {"catchUpPolicy": "All"}, 7),

@@ -20,7 +20,7 @@ import { openShape, toCount, toFlag, toNumber } from "./input";
 /** The header that lets retention remove a failed child although it blocks its parent. */
 const EXPENDABLE_HEADER = "anvilmq-expendable";
 
-export interface RepeatOptions extends Omit<schedulers.RepeatOptions, schedulers.CalendarOption> {
+export interface RepeatOptions extends Omit<schedulers.RepeatOptions, schedulers.OwnOption> {
   /**
    * Also run once when the scheduler is created or its schedule changes. Intervals do so by
    * default.

@@ -15,7 +15,7 @@ export type JobSchedulerTemplateOptions = Omit<
 >;
 
 export interface JobSchedulerJson<Data = Untyped>
-  extends Omit<client.RepeatOptions, "concurrencyPolicy" | client.CalendarOption> {
+  extends Omit<client.RepeatOptions, "concurrencyPolicy" | client.OwnOption> {
   key: string;
   id?: string | null;
   name: string;
@@ -57,7 +57,7 @@ export function normalize(repeat: RepeatOptions): RepeatOptions {
     throw new TypeError(
       "Both .immediately and .startDate options are defined for this repeatable job",
     );
-  for (const name of client.CALENDAR_OPTIONS) {
+  for (const name of client.OWN_OPTIONS) {
     if ((repeat as client.RepeatOptions)[name] != null)
       throw new TypeError(`repeat.${name}: unsupported option. Use the Queue of @anvilmq/client.`);
   }

@@ -10,7 +10,12 @@ import {
   text,
   texts,
 } from "../common/validation";
-import { ConcurrencyPolicy, type Schedule, type Scheduler } from "../generated/api";
+import {
+  ConcurrencyPolicy,
+  type Schedule,
+  type Scheduler,
+  type SchedulerDependency,
+} from "../generated/api";
 import type { Request } from "../transport/codec";
 import type { Connection } from "../transport/connection";
 import { type JobsOptions, toTimestamp } from "./job-options";
@@ -55,11 +60,22 @@ export interface RepeatOptions {
    * "replace" cancels the earlier one.
    */
   concurrencyPolicy?: keyof typeof POLICIES;
+  /**
+   * The IDs of up to 20 schedulers whose ticks must be done before a tick of this one starts. Use
+   * an object such as `{ import: "all", sync: "latest" }` if only a latest tick matters.
+   */
+  after?: string[] | Record<string, "all" | "latest">;
 }
 
 /** The options that BullMQ does not have. */
-export const CALENDAR_OPTIONS = ["patterns", "everyWeeks", "excludeDates", "businessDay"] as const;
-export type CalendarOption = (typeof CALENDAR_OPTIONS)[number];
+export const OWN_OPTIONS = [
+  "patterns",
+  "everyWeeks",
+  "excludeDates",
+  "businessDay",
+  "after",
+] as const;
+export type OwnOption = (typeof OWN_OPTIONS)[number];
 
 export interface JobTemplate<Data = Untyped, Name extends string = string> {
   /** Defaults to the scheduler's ID. */
@@ -81,6 +97,21 @@ export interface JobScheduler<Data = Untyped> extends RepeatOptions {
   lastRun?: number;
   iterationCount: number;
   template: { data: Data };
+  after?: Record<string, "all" | "latest">;
+  /** If ticks wait for other schedulers, what the oldest of them needs. */
+  awaitedInput?: string;
+}
+
+const checkRequirement = oneOf("all", "latest");
+
+function checkAfter(value: unknown, path: string): void {
+  if (Array.isArray(value)) {
+    texts(value, path);
+    return;
+  }
+  check("an array of IDs or an object", (after) => typeof after === "object")(value, path);
+  for (const [id, required] of Object.entries(value as object))
+    checkRequirement(required, `${path}.${id}`);
 }
 
 const checkRepeat = shape<RepeatOptions>(
@@ -100,6 +131,7 @@ const checkRepeat = shape<RepeatOptions>(
     endDate: date,
     limit: integer(1),
     concurrencyPolicy: oneOf(...Object.keys(POLICIES)),
+    after: checkAfter,
   },
   { hints: { immediately: "Call queue.triggerJobScheduler after creating the scheduler" } },
 );
@@ -127,6 +159,16 @@ export function toSchedule(repeat: RepeatOptions): Init<Schedule> {
   };
 }
 
+/** Returns them sorted, so that their order in the options does not change the definition. */
+export function toDependencies({ after }: RepeatOptions): SchedulerDependency[] {
+  const required = Array.isArray(after)
+    ? Object.fromEntries(after.map((id) => [id, "all"]))
+    : (after ?? {});
+  return Object.keys(required)
+    .sort()
+    .map((scheduler) => ({ scheduler, latestOnly: required[scheduler] === "latest" }));
+}
+
 /** Creates or replaces a scheduler, and passes on the broker's warnings about it. */
 export async function storeScheduler(
   connection: Connection,
@@ -143,6 +185,7 @@ export function fromScheduler({
   nextTickAtMs,
   lastTickAtMs,
   runCount,
+  health,
 }: Scheduler): JobScheduler {
   const schedule = spec?.schedule as Schedule;
   return {
@@ -161,13 +204,25 @@ export function fromScheduler({
     lastRun: lastTickAtMs || undefined,
     iterationCount: runCount,
     template: { data: decodeLeniently(spec?.job?.data, spec?.job?.contentType) },
+    ...readDependencies(spec?.after ?? [], health?.awaitedInput),
   };
 }
 
+function readDependencies(
+  dependencies: SchedulerDependency[],
+  awaitedInput: string | undefined,
+): Pick<JobScheduler, "after" | "awaitedInput"> {
+  if (!dependencies.length) return {};
+  const after = Object.fromEntries(
+    dependencies.map((one) => [one.scheduler, one.latestOnly ? "latest" : "all"] as const),
+  );
+  return awaitedInput ? { after, awaitedInput } : { after };
+}
+
 /** Returns only the options that are set, so that other schedulers keep their earlier shape. */
-function readCalendar(schedule: Schedule): RepeatOptions {
+function readCalendar(schedule: Schedule): Omit<RepeatOptions, "after"> {
   const { cron = "", extraCrons, everyWeeks, excludeDates, businessDay } = schedule;
-  const options: RepeatOptions = {};
+  const options: Omit<RepeatOptions, "after"> = {};
   if (extraCrons.length) {
     options.pattern = undefined;
     options.patterns = [cron, ...extraCrons];

@@ -11,7 +11,9 @@ const PREVIOUS = "0.11";
  * The request fields that are new in the current release, with the name that an error gives each.
  * An entry has the form `"JobSpec.customId": "jobId"`. Empty the table after a release.
  */
-export const NEW_FIELDS: Record<string, string> = {};
+export const NEW_FIELDS: Record<string, string> = {
+  "SchedulerSpec.after": "after",
+};
 
 /** Returns whether a broker knows every field that this client can send. */
 export function isCurrent(version: string): boolean {

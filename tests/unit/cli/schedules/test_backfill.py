@@ -168,3 +168,19 @@ def test_suggested_repair_includes_the_last_day_of_the_backfill(shell, broker, c
     command = shell.run(f"{COMMAND} --dry-run").err.split("`")[1]
     repair = shell.run(command.removeprefix("anvilmq "), "--dry-run", "-o", "name")
     assert repair.lines == [TICKS[2]]
+
+
+def test_plan_after_a_new_minute_warns_and_suggests_a_repair(shell, broker):
+    def define(cron):
+        spec = {"schedule": {"cron": cron}, "job": {"queue": "mail", "name": "send"}}
+        broker.call("UpsertScheduler", scheduler={"name": "hourly", "spec": spec})
+
+    define("10 * * * *")
+    for _ in range(3):
+        broker.advance(3_600)
+        broker.complete(broker.claim())
+    define("40 * * * *")
+    span = "--from 2030-03-17T18:00:00Z --to 2030-03-17T20:00:00Z"
+    result = shell.run(f"schedule backfill hourly {span} --dry-run")
+    assert "which may repeat completed work in 2 of their periods" in result.err
+    assert "use `anvilmq schedule repair hourly --from 2030-03-17T18:00:00" in result.err

@@ -111,3 +111,44 @@ async def test_invalid_argument_starts_nothing(
         with pytest.raises(error, match=message):
             await app.backfill("nightly", **{"start": MARCH_29, "end": APRIL_1, **arguments})
         assert await env.jobs() == []
+
+
+async def plan_after_an_edit(before, after, start_hour, end_hour):
+    """Run a schedule for two days, edit it, and plan a backfill of some hours of the first day."""
+    midnight = datetime(2030, 3, 18, tzinfo=UTC)
+    async with testing.env(app, start=midnight - timedelta(days=1)) as env:
+        await app.schedule("sync", report.spec(0), cron=before)
+        await env.advance("72h")
+        await app.schedule("sync", report.spec(0), cron=after)
+        start, end = (midnight + timedelta(hours=hour) for hour in (start_hour, end_hour))
+        return await app.backfill("sync", start, end, dry_run=True)
+
+
+@rule("6.11")
+@pytest.mark.parametrize(
+    ("before", "after", "hours", "count"),
+    [
+        ("10 * * * *", "40 * * * *", (1, 4), 3),
+        ("10 * * * *", "40 * * * *", (1.5, 2), 1),
+        ("40 * * * *", "10 * * * *", (1, 2), 1),
+        ("0 2 * * *", "0 * * * *", (5, 8), 3),
+    ],
+)
+async def test_plan_names_the_completed_work_of_an_earlier_schedule(before, after, hours, count):
+    runs = await plan_after_an_edit(before, after, *hours)
+    assert [run.overlapped_outcome for run in runs] == ["completed"] * count
+    assert "was not a tick before an edit, and overlaps the completed tick at" in runs[0].warning
+
+
+@rule("6.11")
+@pytest.mark.parametrize(
+    ("before", "after", "hours", "outcome"),
+    [
+        ("0 2 * * *", "0 22 * * *", (0, 24), "completed"),
+        ("0 * * * *", "0 */2 * * *", (1, 7), "completed"),
+        ("10 * * * *", "40 * * * *", (-40, -30), "unknown"),
+    ],
+)
+async def test_recorded_and_earlier_times_overlap_nothing(before, after, hours, outcome):
+    runs = await plan_after_an_edit(before, after, *hours)
+    assert {(run.earlier_outcome, run.warning) for run in runs} == {(outcome, "")}
