@@ -1,12 +1,14 @@
 """The pages of schedulers that wait for each other, after a failed import."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest
 from tests.support.dashboard_site import site_with_history, text_of
 from tests.support.rules import rule
+from tests.support.waiting import until
 from tests.unit.dashboard.forms import actions_of, confirm, post, settle
 
 pytestmark = rule("6.23")
@@ -48,10 +50,8 @@ async def test_backfill_starts_without_its_input_only_after_a_warning(site):
     assert "This starts 1 run without waiting for other schedulers" in text_of(prompt)
     assert await site.claim("new-reports") == []
     progress = asyncio.create_task(site.http.post(actions_of(prompt)[0]))
-    async with asyncio.timeout(30):
-        while not (jobs := await site.claim("new-reports")):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-    await settle(site, jobs[0], "COMPLETE")
+    [job] = await until(partial(site.claim, "new-reports"))
+    await settle(site, job, "COMPLETE")
     assert "Started 1 of 1 run" in text_of(await progress)
 
 

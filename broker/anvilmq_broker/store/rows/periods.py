@@ -34,16 +34,23 @@ class Periods:
         self._db = db
         self._definitions = definitions
 
-    def previous_tick(self, definition: Scheduler, at_ms: int, *, is_manual: bool) -> PreviousTick:
-        """Return the tick before a run's own, or the latest one for a manual run."""
-        if _was_edited(definition) and (history := self._retimed.get(definition.name)):
-            return previous_tick(history, at_ms, is_manual=is_manual)
-        return _by_current_schedule(definition.spec, at_ms, is_manual=is_manual)
+    def previous_tick(
+        self, definition: Scheduler, at_ms: int, *, is_manual: bool
+    ) -> tuple[int | None, str]:
+        """Return the same as the function `previous_tick`, usually without reading anything."""
+        spec = definition.spec
+        previous_ms = timeline.previous_tick(spec, at_ms, is_manual=is_manual)
+        is_unedited = definition.updated_ms == definition.created_ms
+        last_ms = definition.last_tick_ms or 0
+        has_fired_since_edit = previous_ms == last_ms and last_ms > definition.updated_ms
+        if is_unedited or has_fired_since_edit or definition.name not in self._retimed:
+            return previous_ms, spec.time_zone
+        return previous_tick(self._retimed[definition.name], at_ms, is_manual=is_manual)
 
     @cached_property
     def _retimed(self) -> dict[str, History]:
         """The histories of the schedulers that have had another schedule, by name."""
-        edited = {one.name: one for one in self._definitions if _was_edited(one)}
+        edited = {one.name: one for one in self._definitions if one.updated_ms != one.created_ms}
         timings = defaultdict[tuple[str, int], list[tuple[int, str]]](list)
         for name, number, until_ms, timing in self._db.run_each("past_timings_of", list(edited)):
             timings[name, number].append((until_ms, timing))
@@ -100,7 +107,3 @@ def _was_passed_over(history: History, at_ms: int, own_ms: int) -> bool:
 
 def _by_current_schedule(spec: SchedulerSpec, at_ms: int, *, is_manual: bool) -> PreviousTick:
     return PreviousTick(timeline.previous_tick(spec, at_ms, is_manual=is_manual), spec.time_zone)
-
-
-def _was_edited(definition: Scheduler) -> bool:
-    return definition.updated_ms != definition.created_ms
