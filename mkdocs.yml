@@ -91,6 +91,7 @@ nav:
       - reference/cli.md
       - reference/resources.md
       - reference/conditions.md
+      - reference/problems.md
       - reference/settings.md
       - reference/metrics.md
       - reference/errors.md

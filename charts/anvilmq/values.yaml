@@ -106,6 +106,8 @@ notices:
   # Hosts to which a namespace can send its notices instead, with its own Secret named anvilmq-notices. An entry can
   # start with "*.". If this is empty, the operator cannot read those Secrets.
   allowedHosts: []
+  # Also report each broker's problems that have no resource, such as failed jobs and schedulers that are defined in code.
+  brokerProblems: true
   # Include error messages, which can contain the output of jobs, in the changes of a notice.
   includeErrors: false
   # Name of this cluster, which each notice gives.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 import typer
 
 from anvilmq_cli import exits, suggestions
-from anvilmq_cli.admin import dashboard, doctor, storage, version
+from anvilmq_cli.admin import dashboard, doctor, monitor, storage, version
 from anvilmq_cli.connections import open_admin
 from anvilmq_cli.context import Environment
 from anvilmq_cli.cronjobs import commands as imports
@@ -67,7 +67,7 @@ def reduce_garbage_collection(arguments: Sequence[str]) -> None:
 
     Servers and commands that run the user's application keep the default settings.
     """
-    if {"dashboard", "dev", "outbox", "try", "worker"}.isdisjoint(arguments):
+    if {"dashboard", "dev", "monitor", "outbox", "try", "worker"}.isdisjoint(arguments):
         gc.set_threshold(100_000)
         atexit.register(gc.freeze)  # The final collection skips frozen objects.
 
@@ -302,6 +302,7 @@ _COMMANDS: Final[dict[str, tuple[Command, dict[str, bool]]]] = {
     "load": (load.load, {}),
     "events": (events.events, {}),
     "doctor": (doctor.doctor, {}),
+    "monitor": (monitor.monitor, {"prints_data": False}),
     "version": (version.version, {}),
 }
 """Each top-level command, with its options for `register`."""

@@ -21,7 +21,7 @@ _SECTIONS: Final = {
     "Run workers": ("worker", "outbox"),
     "Bring in existing work": ("import", "load"),
     "Control order and duplicates": ("group", "receipt", "dedup"),
-    "Operate the broker": ("events", "admin", "restore", "version"),
+    "Operate the broker": ("monitor", "events", "admin", "restore", "version"),
 }
 """Only the kubectl plugin has `status` and `restore`, and it lacks `try`."""
 _TRY_EXAMPLE: Final = "Example: anvilmq try import.yaml -p day=2030-01-31"

@@ -31,3 +31,7 @@ def backoff_ms(delay_ms: int, max_delay_ms: int, failures: int, *, is_exponentia
     return min(
         delay_ms << min(failures - 1, _MAX_DOUBLINGS) if is_exponential else delay_ms, max_delay_ms
     )
+
+
+RECENT_FAILURE_MS: Final = 86_400_000
+"""A failed job counts among a broker's problems for this long."""

@@ -778,6 +778,38 @@ spec:
                     type: string
                     description: Expiry time of the latest expiring certificate for which a notice was sent.
                     maxLength: 64
+                  problems:
+                    type: array
+                    description: The entries of the broker's list of problems that have been reported and have not ended.
+                    maxItems: 500
+                    items:
+                      type: object
+                      required: [subjectType, kind, reportedAtMs]
+                      properties:
+                        subjectType:
+                          type: string
+                          description: Broker, Queue, Scheduler or Flow.
+                          maxLength: 64
+                        name:
+                          type: string
+                          description: Name of the queue or the scheduler, or ID of the flow.
+                          maxLength: 512
+                        kind:
+                          type: string
+                          description: Kind of the problem, such as FailedJobs.
+                          maxLength: 64
+                        reportedAtMs:
+                          type: integer
+                          format: int64
+                          description: Unix time in milliseconds of the latest notice.
+                          minimum: 0
+                          maximum: 9007199254740991
+                        latestAtMs:
+                          type: integer
+                          format: int64
+                          description: Unix time in milliseconds of the latest failed job that was reported, or 0.
+                          minimum: 0
+                          maximum: 9007199254740991
                   error:
                     type: string
                     description: Why the namespace's notices cannot be sent, if they cannot.
@@ -862,6 +894,13 @@ spec:
                 format: date-time
                 description: Time since which backups have been failing. It is absent after a successful backup.
                 maxLength: 64
+              pausedQueues:
+                type: array
+                description: The first 100 queues that stay paused although the Queue resource that paused them has been deleted.
+                maxItems: 100
+                items:
+                  type: string
+                  maxLength: 512
               failingCalls:
                 type: array
                 description: >-

@@ -267,6 +267,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         "0",
         "Set to 1 to include error messages in the changes of a notice.",
     )
+    notice_problems: bool = option(
+        BOOLEAN,
+        "1",
+        "Set to 0 to send notices only about Kubernetes resources, and not about a broker's other problems.",
+    )
     notice_interval_seconds: float = option(
         _SECONDS,
         "60",

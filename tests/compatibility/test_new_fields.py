@@ -18,6 +18,8 @@ SAFE_TO_IGNORE = {
     # Without the hash, a worker only matches saved work by name, as the previous release did.
     "StepResult.arguments_hash",
     "Wait.arguments_hash",
+    # The list of problems asks the previous release for the details of its queues instead.
+    "ListQueuesRequest.include_failures",
     # The previous release keeps no old failures.
     "RetryJobsRequest.include_old",
     "RedriveJobsRequest.include_old",

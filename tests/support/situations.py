@@ -115,8 +115,8 @@ async def _cancel(shop, name):
 FAILURE_ALERTS = {"AttemptsFailing", "JobsFailed", "ScheduleFailing"}
 SITUATIONS = [
     Situation("healthy", _succeed, "ok", set(), "running", "not_scheduled", "RunSucceeded", set()),
-    Situation("failing", _fail, "failing", {"attempts", "schedules"}, "failing", "failing", "RunFailed", FAILURE_ALERTS),
-    Situation("halted", _halt, "group-halted", {"groups"}, "group_halted", "not_scheduled", "RunBlocked", {"GroupHalted", "JobsFailed"}),
+    Situation("failing", _fail, "failing", {"attempts", "failed", "schedules"}, "failing", "failing", "RunFailed", FAILURE_ALERTS),
+    Situation("halted", _halt, "group-halted", {"failed", "groups"}, "group_halted", "not_scheduled", "RunBlocked", {"GroupHalted", "JobsFailed"}),
     Situation("unserved", run, "no-workers", {"workers", "schedules"}, "no_worker", "no_worker", "NoWorker", {"NoWorker"}),
     Situation("paused", _pause, "paused", {"pauses"}, "paused", "not_scheduled", "RunBlocked", set()),
     Situation("held", _hold, "rate-limited", set(), "rate_limited", "not_scheduled", "NoResult", set()),

@@ -116,6 +116,9 @@ spec:
         {{- with .allowedHosts }}
         - {{ printf "--notice-hosts=%s" (join "," .) | quote }}
         {{- end }}
+        {{- if eq (toString .brokerProblems) "false" }}
+        - --notice-problems=0
+        {{- end }}
         {{- if .includeErrors }}
         - --notice-errors=1
         {{- end }}

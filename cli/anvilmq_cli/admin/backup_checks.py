@@ -24,13 +24,11 @@ async def check_backups(
     """
     if info.HasField("restore_origin"):
         yield Finding("origin", "ok", _describe_origin(info.restore_origin, info.now_at_ms))
-    if storage.last_backup_error:
-        remedy = "Fix the cause, then run `anvilmq admin backup`."
-        yield Finding("backup", "failed", storage.last_backup_error, remedy)
-    elif storage.database_bytes and not storage.last_backup_path:
-        yield await _check_first_backup(admin, info, storage)
-    elif storage.last_backup_path and (finding := await _check_location(admin)):
-        yield finding
+    if not storage.last_backup_error:  # The list of problems has that error.
+        if storage.database_bytes and not storage.last_backup_path:
+            yield await _check_first_backup(admin, info, storage)
+        elif storage.last_backup_path and (finding := await _check_location(admin)):
+            yield finding
     if storage.replaced_databases:
         yield _describe_replaced(info, storage)
 

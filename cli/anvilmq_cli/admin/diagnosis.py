@@ -12,12 +12,13 @@ from typing import Final
 from anvilmq import errors
 from anvilmq._transport.channel import is_local
 from anvilmq.admin import Admin
-from anvilmq.tooling import health, job_reasons, old_approvals, time_text, undone_ticks
+from anvilmq.monitoring.problems import broker_rules, listing, snapshot
+from anvilmq.tooling import time_text, undone_ticks
 from anvilmq.tooling.connection import Settings, proxy_variable, versions
 from anvilmq_cli import exits
-from anvilmq_cli.admin import gateway_checks
+from anvilmq_cli.admin import gateway_checks, problem_findings
 from anvilmq_cli.admin.backup_checks import check_backups
-from anvilmq_cli.admin.findings import MAX_NAMES, Finding, list_names
+from anvilmq_cli.admin.findings import Finding, list_names
 from anvilmq_cli.admin.restore_checks import check_restore
 from anvilmq_cli.admin.slot_lines import SlotLines
 from anvilmq_cli.admin.unknown_ticks import check_unknown_ticks
@@ -25,60 +26,22 @@ from anvilmq_cli.calls.paging import fetch_all
 from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_proto.v1 import system_service_pb2 as system
-from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
-from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest, Queue
-from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest, Scheduler
+from anvilmq_proto.v1.queue_service_pb2 import Queue
+from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 from anvilmq_proto.v1.types_pb2 import (
     JOB_STATE_ACTIVE,
-    REPAIR_STATE_RUNNING,
-    REPAIR_STATE_STOPPED,
     Job,
 )
 
 _MAX_CLOCK_SKEW_MS: Final = 2_000
 _MIN_FREE_BYTES: Final = 256 << 20
 _FULL_BYTES: Final = 4 << 20
-_LOST_WRITES_SHOWN_MS: Final = 7 * 86_400_000
 _MAX_ACTIVE_JOBS: Final = 10_000
 """The number of each queue's oldest active jobs to examine."""
+_SCOPE_REMEDY: Final = "Use a token with the read scope on all queues."
 _NOT_READY_REMEDY: Final = "The broker has no active engine. Fetch /statusz from its HTTP port (9090 by default) to see the cause."
-_QUEUE_CHECKS: Final[dict[health.QueueCondition, tuple[str, str, str, str]]] = {
-    "no_worker": (
-        "workers",
-        "no queue is missing a worker",
-        "ready jobs but no worker",
-        "Check the queue names, or start a worker with `anvilmq worker run`.",
-    ),
-    "failing": (
-        "attempts",
-        "no queue is failing",
-        "most attempts are failing",
-        "Run `anvilmq job errors` to see the errors.",
-    ),
-    "group_halted": (
-        "groups",
-        "",
-        "a failed job has halted a group",
-        "Run `anvilmq group list QUEUE --blocked`.",
-    ),
-    "paused": (
-        "pauses",
-        "",
-        "paused",
-        "Run `anvilmq queue resume QUEUE` when the queue may continue.",
-    ),
-    "backlog": (
-        "backlog",
-        "",
-        "jobs have waited for over five minutes",
-        "Add workers, or raise the queue's limits.",
-    ),
-}
-"""For each condition, the name of the check, its text without and with the condition, and the
-remedy.
-"""
 
 
 async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
@@ -196,24 +159,17 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
     # `names` are the findings to report as skipped if the broker refuses the check. The list is
     # empty for a check that prints nothing unless it finds a problem.
     for names, check in (
+        (["storage", "workers", "attempts", "schedules"], partial(_check_work, info)),
         ([], partial(check_restore, info)),
-        (["storage"], partial(_check_storage, info)),
-        (["workers", "attempts"], partial(_check_queues, info.now_at_ms)),
-        (["schedules"], partial(_check_schedules, info)),
+        ([], partial(check_unknown_ticks, info)),
         ([], partial(_check_templates, info.now_at_ms)),
-        ([], partial(_check_approvals, info.now_at_ms)),
     ):
         try:
             async for finding in check(admin):
                 yield finding
         except errors.PermissionDenied as error:
             for name in names:
-                yield Finding(
-                    name,
-                    "skipped",
-                    describe_error(error),
-                    "Use a token with the read scope on all queues.",
-                )
+                yield Finding(name, "skipped", describe_error(error), _SCOPE_REMEDY)
         except errors.Unimplemented:
             for name in names:
                 yield Finding(
@@ -222,7 +178,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
 
 
 def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding]:
-    """Yield findings about the broker's version, limits, leader, durability and holds."""
+    """Yield findings about the broker's version, limits, leader and durability."""
     if (version := metadata.version("anvilmq")) == info.version:
         yield Finding("version", "ok", version)
     elif problem := versions.problem(info.version):
@@ -243,118 +199,49 @@ def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding
     if info.durability == system.DURABILITY_RELAXED:
         remedy = "Set the broker's durability to full."
         yield Finding("durability", "warning", "a power failure can lose acknowledged jobs", remedy)
-    if info.restore_held_at_ms:
-        remedy = "Run `anvilmq admin resume` once you have repeated the signals and cancellations that the restore lost."
-        yield Finding(
-            "restore", "failed", "the broker is on hold after a restore, so no jobs start", remedy
-        )
-    if info.maintenance:
-        remedy = "Run `anvilmq admin maintenance off` when the maintenance is finished."
-        yield Finding(
-            "maintenance", "failed", "the broker is not accepting or starting jobs", remedy
-        )
 
 
-async def _check_storage(
-    info: system.GetServerInfoResponse, admin: Admin
-) -> AsyncIterator[Finding]:
-    storage = await admin.get_storage_info(system.GetStorageInfoRequest(skip_counts=True))
+async def _check_work(info: system.GetServerInfoResponse, admin: Admin) -> AsyncIterator[Finding]:
+    """Yield the broker's problems, and the other findings that follow from the same state."""
+    try:
+        state = await snapshot.read(admin, info)
+    except errors.PermissionDenied:
+        # Every token can see that the broker is on hold.
+        for finding in problem_findings.of_problems(list(broker_rules.of_availability(info))):
+            yield finding
+        raise
+    problems = listing.find(state)
+    for finding in (
+        *problem_findings.of_problems(problems),
+        *problem_findings.of_healthy_checks(problems),
+        *_mention_undone_ticks(state.schedulers),
+    ):
+        yield finding
+    if state.storage is None:
+        yield Finding("storage", "skipped", "the token cannot read every queue", _SCOPE_REMEDY)
+    else:
+        if not state.storage.disk_full:
+            yield _check_space(state.storage)
+        async for finding in check_backups(admin, info, state.storage):
+            yield finding
+    kept = [job for queue in state.queues for job in await _jobs_in_restart_grace(admin, queue)]
+    if kept:
+        yield _restart_grace_warning(kept, info.now_at_ms)
+
+
+def _check_space(storage: system.GetStorageInfoResponse) -> Finding:
     detail = (
         f"{storage.database_bytes >> 20:,} MiB used, {storage.disk_free_bytes >> 20:,} MiB free"
     )
-    if storage.disk_full:
-        sizes = f" ({detail})" if storage.database_bytes else ""
-        remedy = (
-            "Expand the volume, or delete jobs with `anvilmq queue clean` or `anvilmq job rm`. "
-            "That leaves their idempotency keys until they expire, and the history of each schedule."
-        )
-        if storage.waiting_dead_letters:
-            remedy += (
-                " A deleted job's dead letter takes its space, so also empty the dead-letter queue."
-            )
-        yield Finding("storage", "failed", f"the disk is full, so adds fail{sizes}", remedy)
-    elif not storage.database_bytes:
-        yield Finding("storage", "skipped", "this store does not use a data volume")
-    elif storage.disk_free_bytes < _FULL_BYTES:
+    if not storage.database_bytes:
+        return Finding("storage", "skipped", "this store does not use a data volume")
+    if storage.disk_free_bytes < _FULL_BYTES:
         remedy = "Expand the volume, or move other files, such as backups, off it."
-        yield Finding("storage", "failed", detail, remedy)
-    elif storage.disk_free_bytes < max(_MIN_FREE_BYTES, storage.database_bytes // 5):
-        yield Finding(
-            "storage",
-            "warning",
-            detail,
-            "Expand the volume, or remove old jobs with `anvilmq queue clean`.",
-        )
-    else:
-        yield Finding("storage", "ok", detail)
-    if storage.waiting_dead_letters:
-        detail = f"failed jobs that wait for their dead letters: {storage.waiting_dead_letters:,}"
-        remedy = "The broker adds the letters while it has disk space, and keeps their jobs."
-        yield Finding("letters", "warning", detail, remedy)
-    if storage.deleted_failure_count:
-        age = time_text.short(info.now_at_ms - storage.first_deleted_failure_at_ms)
-        detail = (
-            f"old failed jobs that were deleted for space in the last {age}: "
-            f"{storage.deleted_failure_count:,}, from {', '.join(storage.deleted_failure_queues)}"
-        )
-        remedy = (
-            "Their work was not done. Review the remaining ones with `anvilmq job list --state "
-            "failed`, and retry or delete them."
-        )
-        yield Finding("failures", "warning", detail, remedy)
-    if (
-        storage.lost_transactions
-        and (age_ms := info.now_at_ms - storage.lost_writes_at_ms) < _LOST_WRITES_SHOWN_MS
-    ):
-        cause, remedy = (
-            ("a damaged write-ahead log", "check the disk")
-            if storage.database_bytes
-            else ("PostgreSQL", "use synchronous replication")
-        )
-        detail = f"{cause} lost at least {storage.lost_transactions:,} acknowledged transactions {time_text.short(age_ms)} ago"
-        yield Finding("writes", "warning", detail, f"Add the missing jobs again, and {remedy}.")
-    async for finding in check_backups(admin, info, storage):
-        yield finding
-
-
-async def _check_queues(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
-    """Yield findings about unhealthy queues, blocked jobs, long waits in groups and absent
-    workers.
-    """
-    request = ListQueuesRequest(count_due_as_waiting=True)
-    queues = await fetch_all(admin.list_queues, request, lambda page: page.queues)
-    conditions = {queue.queue: health.queue_conditions(queue) for queue in queues}
-    for condition, (check, healthy_text, problem_text, remedy) in _QUEUE_CHECKS.items():
-        affected = [name for name, current in conditions.items() if condition in current]
-        if affected:
-            advice = (
-                _advise_on_workers(queues, affected, remedy) if condition == "no_worker" else remedy
-            )
-            yield Finding(check, "warning", f"{problem_text}: {list_names(affected)}", advice)
-        elif healthy_text:  # A check without this text reports only problems.
-            yield Finding(check, "ok", healthy_text)
-    with_blocked_jobs = [queue for queue in queues if "blocked" in conditions[queue.queue]]
-    for queue in with_blocked_jobs[:MAX_NAMES]:
-        yield _blocked_job_warning(queue)
-    with_held_groups = [queue for queue in queues if "group_held" in conditions[queue.queue]]
-    for queue in with_held_groups[:MAX_NAMES]:
-        yield _group_wait_warning(queue)
-    kept = [job for queue in queues for job in await _jobs_in_restart_grace(admin, queue)]
-    if kept:
-        yield _restart_grace_warning(kept, now_ms)
-
-
-def _advise_on_workers(queues: list[Queue], unserved: list[str], remedy: str) -> str:
-    """Return the remedy for queues without workers. A dead-letter queue may not need one."""
-    targets = health.dead_letter_targets(queues)
-    with_dead_letters = [name for name in unserved if name in targets]
-    if not with_dead_letters:
-        return remedy
-    advice = (
-        f"The jobs in {list_names(with_dead_letters)} are dead letters. Fix their cause, and then "
-        "run `anvilmq job redrive --queue QUEUE`."
-    )
-    return advice if with_dead_letters == unserved else f"{remedy} {advice}"
+        return Finding("storage", "failed", detail, remedy)
+    if storage.disk_free_bytes < max(_MIN_FREE_BYTES, storage.database_bytes // 5):
+        remedy = "Expand the volume, or remove old jobs with `anvilmq queue clean`."
+        return Finding("storage", "warning", detail, remedy)
+    return Finding("storage", "ok", detail)
 
 
 async def _jobs_in_restart_grace(admin: Admin, queue: Queue) -> list[Job]:
@@ -383,103 +270,22 @@ def _restart_grace_warning(kept: list[Job], now_ms: int) -> Finding:
     )
 
 
-def _check_repairs(schedulers: list[Scheduler]) -> Iterator[Finding]:
-    """Report the repairs that have stopped, and those that run while their schedule is overdue."""
-    stopped = [one.name for one in schedulers if one.health.repair.state == REPAIR_STATE_STOPPED]
-    running = [one for one in schedulers if one.health.repair.state == REPAIR_STATE_RUNNING]
-    if stopped:
-        remedy = (
-            "Run `anvilmq schedule get NAME` to see the cause. Then repeat the repair, or dismiss "
-            "it with `anvilmq schedule repair NAME --cancel`."
-        )
-        yield Finding("repairs", "warning", f"a repair has stopped: {list_names(stopped)}", remedy)
-    if overdue := [one.name for one in running if one.health.overdue]:
-        remedy = "Run `anvilmq schedule get NAME` to see what the repair is waiting for."
-        detail = f"overdue during a repair: {list_names(overdue)}"
-        yield Finding("repairs", "warning", detail, remedy)
-
-
-def _check_undone_ticks(schedulers: list[Scheduler]) -> Iterator[Finding]:
-    """Name the schedules with ticks that did not complete, even if their latest runs did."""
-    serious = []
+def _mention_undone_ticks(schedulers: list[Scheduler]) -> Iterator[Finding]:
+    """Name the schedules whose undone ticks are too few or too ordinary to be a problem."""
     occasional = []
     routine = []
-    outcomes: set[str] = set()
     for scheduler in schedulers:
+        if undone_ticks.need_attention(scheduler) or not undone_ticks.counts(scheduler):
+            continue
         text = f"{scheduler.name} ({undone_ticks.describe(scheduler)})"
-        if undone_ticks.need_attention(scheduler):
-            serious.append(text)
-            outcomes.update(undone_ticks.counts(scheduler))
-        elif not undone_ticks.are_routine(scheduler):
-            occasional.append(text)
-        elif undone_ticks.counts(scheduler):
+        if undone_ticks.are_routine(scheduler):
             routine.append(text)
-    if serious:
-        command = "anvilmq schedule repair NAME --from DATE"
-        if included := sorted(outcomes - {"failed"}):
-            command += f" --include {','.join(included)}"
-        remedy = (
-            f"Run them with `{command}`, or use `anvilmq schedule mark-done` if they need no run."
-        )
-        yield Finding("ticks", "warning", f"not completed: {list_names(serious)}", remedy)
+        else:
+            occasional.append(text)
     if occasional:
         yield Finding("ticks", "ok", f"a few ticks did not complete: {list_names(occasional)}")
     if routine:
         yield Finding("ticks", "ok", f"only skipped or replaced: {list_names(routine)}")
-
-
-def _blocked_job_warning(queue: Queue) -> Finding:
-    """Return the warning for a queue with a job that is on hold, or is running but blocked."""
-    blocked = queue.blocked
-    if blocked.reason == "Held":
-        explanation = f"Job {blocked.job_id} is held, because {blocked.message}"
-        detail = f"at least one job is held: {queue.queue}"
-    elif blocked.reason == "TimedOut":
-        explanation = f"In job {blocked.job_id}, {blocked.message}."
-        detail = f"a timed-out handler blocks its group: {queue.queue}"
-    else:
-        explanation = f"Its worker reports {job_reasons.describe_blocked(blocked)}"
-        detail = f"a running job is blocked: {queue.queue}"
-    return Finding("blocked", "warning", detail, explanation)
-
-
-def _group_wait_warning(queue: Queue) -> Finding:
-    """Return the warning for a queue in which one job keeps the rest of its group waiting."""
-    wait = queue.group_wait
-    detail = (
-        f"jobs have waited {time_text.short(wait.age_ms)} behind job {wait.holder_job_id} "
-        f"in group {wait.group_id!r}: {queue.queue}"
-    )
-    return Finding("groups", "warning", detail, f"Run `anvilmq job why {wait.holder_job_id}`.")
-
-
-async def _check_schedules(
-    info: system.GetServerInfoResponse, admin: Admin
-) -> AsyncIterator[Finding]:
-    request = ListSchedulersRequest()
-    schedulers = await fetch_all(admin.list_schedulers, request, lambda page: page.schedulers)
-    for finding in (*_check_repairs(schedulers), *_check_undone_ticks(schedulers)):
-        yield finding
-    has_unknown_ticks = False
-    async for finding in check_unknown_ticks(info, admin, schedulers):
-        has_unknown_ticks = True
-        yield finding
-    unhealthy = [
-        scheduler.name
-        for scheduler in schedulers
-        if set(health.scheduler_conditions(scheduler)) - {"suspended", "repair_stopped"}
-    ]
-    if unhealthy:
-        remedy = "Run `anvilmq schedule get NAME` to see the cause."
-        if advice := next(filter(None, map(health.old_queue_advice, schedulers)), None):
-            remedy += f" {advice}"
-        yield Finding(
-            "schedules", "warning", f"stopped or failing: {list_names(unhealthy)}", remedy
-        )
-    elif has_unknown_ticks or any(map(undone_ticks.need_attention, schedulers)):
-        yield Finding("schedules", "ok", "no schedule is stopped or failing now")
-    else:
-        yield Finding("schedules", "ok", "no schedule reports a problem")
 
 
 async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
@@ -497,22 +303,3 @@ async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
         if template.HasField("concurrency"):
             async for detail, remedy in slot_lines.problems(template.name):
                 yield Finding("slots", "warning", detail, remedy)
-
-
-async def _check_approvals(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
-    """Yield a warning if approvals have gone unanswered for a long time."""
-    request = ListApprovalsRequest()
-    approvals = await fetch_all(admin.list_approvals, request, lambda page: page.approvals)
-    old = old_approvals.select(approvals, now_ms)
-    if not old:
-        return
-    names = [
-        f"{approval.step} in flow {approval.flow_id} ({time_text.age(approval.started_at_ms, now_ms)})"
-        for approval in old
-    ]
-    yield Finding(
-        "approvals",
-        "warning",
-        f"unanswered for {old_approvals.MAX_WAIT_DAYS} days or more: {list_names(names)}",
-        "Run `anvilmq flow approvals`, and approve or reject each one.",
-    )

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.tooling.paging import all_pages
 from anvilmq_cli.admin.findings import Finding, list_names
-from anvilmq_proto.v1.scheduler_service_pb2 import TICK_OUTCOME_UNKNOWN, ListTicksRequest, Scheduler
+from anvilmq_cli.calls.paging import fetch_all
+from anvilmq_proto.v1.scheduler_service_pb2 import (
+    TICK_OUTCOME_UNKNOWN,
+    ListSchedulersRequest,
+    ListTicksRequest,
+)
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse, RestoreOrigin
 
 _SHOWN_MS: Final = 31 * 86_400_000
@@ -17,13 +22,13 @@ _PAGE_SIZE: Final = 50
 """The period has a single record until backfills split it, so a small page is usually enough."""
 
 
-async def check_unknown_ticks(
-    info: GetServerInfoResponse, admin: Admin, schedulers: Sequence[Scheduler]
-) -> AsyncIterator[Finding]:
+async def check_unknown_ticks(info: GetServerInfoResponse, admin: Admin) -> AsyncIterator[Finding]:
     """Name the schedules in which a recent restore has left unknown ticks."""
     origin = info.restore_origin
     if not info.HasField("restore_origin") or info.now_at_ms - origin.restored_at_ms > _SHOWN_MS:
         return
+    request = ListSchedulersRequest()
+    schedulers = await fetch_all(admin.list_schedulers, request, lambda page: page.schedulers)
     counts = [
         f"{scheduler.name} ({count:,})"
         for scheduler in schedulers

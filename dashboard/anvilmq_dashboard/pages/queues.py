@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
+from anvilmq.monitoring.problems import listing, queue_rules, snapshot
 from anvilmq.tooling import health
 from anvilmq_dashboard.pages import lookups
+from anvilmq_dashboard.presentation import problem_rows
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
@@ -24,10 +26,14 @@ async def show(context: Context) -> Response:
     dead_letter_queues: set[str] = set()
     if "no_worker" in health.queue_conditions(queue):
         dead_letter_queues = health.dead_letter_targets((await lookups.list_queues(context)).queues)
+    now_ms = context.info.now_at_ms
+    if report.latest_failure is not None:
+        snapshot.note_latest_failure(queue, report.latest_failure, now_ms)
+    problems = listing.by_severity(queue_rules.of_queue(queue, now_ms, dead_letter_queues))
     return context.render(
         "queue.html",
         queue=queue,
-        report=report,
+        rows=problem_rows.of(problems),
+        reports={queue.queue: report},
         activity=activity,
-        dead_letter_queues=dead_letter_queues,
     )

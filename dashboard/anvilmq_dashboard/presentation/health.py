@@ -21,7 +21,6 @@ _PROBLEM_TONES: Final[dict[health.QueueCondition, Literal["danger", "warning"]]]
     "blocked": "danger",
     "group_held": "warning",
 }
-_RECENT_FAILURE_MS: Final = 24 * 3_600_000
 
 
 class Status(NamedTuple):
@@ -40,39 +39,12 @@ class Urgency(NamedTuple):
     has_failed_jobs: bool
 
 
-def queue_problems(queue: Queue) -> list[Status]:
-    """Return the reasons why a queue's jobs are not running."""
-    conditions = health.queue_conditions(queue)
-    details = {
-        "paused": queue.pause_reason,
-        "no_worker": "Start a worker for this queue.",
-        "backlog": _backlog_cause(conditions),
-        "blocked": job_reasons.describe_blocked(queue.blocked),
-    }
-    return [
-        Status(name, _PROBLEM_TONES[name], details.get(name, ""))
-        for name in conditions
-        if name in _PROBLEM_TONES
-    ]
-
-
-def is_recent(failure: types.Job, now_ms: int) -> bool:
-    return now_ms - failure.finished_at_ms < _RECENT_FAILURE_MS
-
-
-def _backlog_cause(conditions: list[health.QueueCondition]) -> str:
-    if "rate_limited" in conditions:
-        return "The queue has reached its rate limit."
-    if "max_active" in conditions:
-        return "The queue has reached its concurrency limit."
-    return "Its workers are not keeping up."
-
-
 def of_queue(queue: Queue) -> Status:
-    if problems := queue_problems(queue):
-        return problems[-1]
-    if limits := health.queue_conditions(queue):
-        return Status(limits[0], "neutral")
+    conditions = health.queue_conditions(queue)
+    if troubles := [name for name in conditions if name in _PROBLEM_TONES]:
+        return Status(troubles[-1], _PROBLEM_TONES[troubles[-1]])
+    if conditions:
+        return Status(conditions[0], "neutral")
     if queue.connected_workers:
         return Status("running", "success")
     # This is no problem yet, because a pool may start a worker when the jobs are due.

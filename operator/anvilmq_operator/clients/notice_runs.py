@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import flow_steps, workspace_expiry
+from anvilmq.tooling import flow_steps, health, workspace_expiry
 from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
@@ -32,6 +32,7 @@ class StuckRun(NamedTuple):
 
     flow_id: str
     cause: Verdict
+    job: types_pb2.Job
 
 
 async def describe(
@@ -92,7 +93,7 @@ async def find_stuck(
         # `_find_candidate_jobs` returns an active job only if its worker reports it as blocked.
         is_blocked = job.state == types_pb2.JOB_STATE_ACTIVE
         if cause.reason == Reason.NO_WORKER or is_blocked:
-            stuck[key] = StuckRun(job.flow_id, cause)
+            stuck[key] = StuckRun(job.flow_id, cause, job)
     return stuck
 
 
@@ -134,11 +135,12 @@ async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_servi
     request = queue_service_pb2.ListQueuesRequest(page_size=1_000, count_due_as_waiting=True)
     fetch = partial(brokers.call, namespace, Admin.list_queues, request)
     queues = [queue async for page in all_pages(request, fetch) for queue in page.queues]
-    return [queue for queue in queues if queue.blocked.job_id or _is_unserved(queue)][:_MAX_QUEUES]
+    return [queue for queue in queues if _is_troubled(queue)][:_MAX_QUEUES]
 
 
-def _is_unserved(queue: queue_service_pb2.Queue) -> bool:
-    return queue.counts.waiting > 0 and not queue.connected_workers and not queue.config.paused
+def _is_troubled(queue: queue_service_pb2.Queue) -> bool:
+    conditions = health.queue_conditions(queue)
+    return "blocked" in conditions or "no_worker" in conditions
 
 
 async def _oldest_jobs(

@@ -6,54 +6,33 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import math
 from collections.abc import Mapping
-from datetime import UTC
-from email.utils import parsedate_to_datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import aiohttp
 from yarl import URL
 
+from anvilmq.monitoring.notices import delivery
+from anvilmq.monitoring.notices.bodies import Format
+from anvilmq.monitoring.notices.delivery import Receiver, Refused
 from anvilmq.runner.request import proxy_for
-from anvilmq.runner.request_parts import check_header
 from anvilmq_operator import proxies
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan.notices.notice_bodies import Format
 from anvilmq_operator.settings import Settings
 
 SECRET: Final = "anvilmq-notices"
-TIMEOUT_S: Final = 15
 PACE_S: Final = 1
 """The time between two requests to one receiver, which is what Slack allows."""
-MAX_PAUSE_S: Final = 3_600
-"""The longest Retry-After that is honoured."""
-_CAUSES: Final = (
-    (TimeoutError, f"the receiver did not respond within {TIMEOUT_S} seconds"),
-    (aiohttp.ClientProxyConnectionError, "cannot connect to the proxy; check notices.proxy"),
-    (aiohttp.ClientHttpProxyError, "the proxy refused to connect to the receiver"),
-    (aiohttp.ClientSSLError, "the receiver's TLS certificate or protocol was not accepted"),
-    (
-        aiohttp.ClientConnectorError,
-        "cannot connect to the receiver; check its address and the operator's egress rules",
-    ),
+_HINTS: Final = delivery.Hints(
+    proxy="notices.proxy",
+    route="its address and the operator's egress rules",
+    request="the url, authorization and format in its Secret",
 )
-
-
-class Refused(Exception):
-    """A notice cannot be sent. The message is safe to show."""
-
-
-class Receiver(NamedTuple):
-    """The address and credentials of a receiver."""
-
-    url: URL
-    authorization: str
-    format: Format
 
 
 async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | None:
@@ -110,12 +89,15 @@ class Sender:
             raise Refused(
                 "the receiver asked for a pause with Retry-After; the notice is sent when that ends"
             )
-        status, retry_after = await _post(receiver, body, self._proxy_for(receiver.url))
-        if 200 <= status < 300:
-            return
-        pause_s = min(_pause_s(retry_after, self._clock.wall_ms()), MAX_PAUSE_S)
-        self._paused_until_ms[receiver.url] = self._clock.monotonic_ms() + pause_s * 1_000
-        raise Refused(f"the receiver responded with status {status}{_remedy(status)}")
+        proxy = self._proxy_for(receiver.url)
+        try:
+            await delivery.post(
+                receiver, body, proxy=proxy, hints=_HINTS, now_ms=self._clock.wall_ms()
+            )
+        except Refused as refusal:
+            pause_ms = refusal.pause_s * 1_000
+            self._paused_until_ms[receiver.url] = self._clock.monotonic_ms() + pause_ms
+            raise
 
     def _proxy_for(self, url: URL) -> str | None:
         """Return the configured proxy, or else the one that the environment selects."""
@@ -136,51 +118,6 @@ class Sender:
         turn_ms = self._next_turn_ms.get(url, now_ms)
         self._next_turn_ms[url] = turn_ms + self._pace_ms
         await asyncio.sleep((turn_ms - now_ms) / 1_000)
-
-
-def _pause_s(retry_after: str, now_ms: int) -> float:
-    """Convert a Retry-After header, which has seconds or a date. Return 0 if it is neither."""
-    try:
-        seconds = float(retry_after)
-    except ValueError:
-        try:
-            date = parsedate_to_datetime(retry_after)
-        except ValueError, OverflowError:
-            return 0
-        seconds = date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now_ms / 1_000
-    return max(0, seconds)
-
-
-def _remedy(status: int) -> str:
-    """Return advice to append to the error for an HTTP status of 300 or more."""
-    if status < 400:
-        return "; redirects are not followed"
-    if status < 429:  # The receiver rejected the request itself, as with 401 or 404.
-        return "; check the url, authorization and format in its Secret"
-    return ""  # Throttling and server errors are not the Secret's fault.
-
-
-async def _post(receiver: Receiver, body: Mapping[str, Any], proxy: str | None) -> tuple[int, str]:
-    """Post the body, and return the response's status and Retry-After header. Raises Refused if
-    there is no response.
-    """
-    headers = {"Authorization": receiver.authorization} if receiver.authorization else {}
-    try:
-        async with (
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S)) as session,
-            session.post(
-                receiver.url,
-                json=body,
-                headers=headers,
-                allow_redirects=False,
-                proxy=proxy,
-            ) as response,
-        ):
-            return response.status, response.headers.get("Retry-After", "")
-    except (aiohttp.ClientError, OSError, ValueError) as error:
-        # The error's own text can contain the secret URL, so describe it by its type.
-        causes = (cause for kind, cause in _CAUSES if isinstance(error, kind))
-        raise Refused(next(causes, f"the request failed with {type(error).__name__}")) from None
 
 
 def _read_mounted_secret(directory: Path) -> dict[str, bytes]:
@@ -206,16 +143,12 @@ def _parse(values: Mapping[str, bytes], source: str) -> Receiver:
         body_format = Format(_text_of(values, "format") or Format.JSON)
     except ValueError:
         raise Refused(f"the key format of {source} must be one of {', '.join(Format)}") from None
-    try:
-        url = URL(_text_of(values, "url"))
-        authorization = _text_of(values, "authorization")
-        check_header("Authorization", authorization)
-        is_http_url = url.scheme in ("http", "https") and url.host and url.port
-        # A request cannot have both an Authorization header and credentials in its URL.
-        if is_http_url and not (authorization and url.user):
-            return Receiver(url, authorization, body_format)
-    except ValueError:
-        pass  # Its message could reveal the Secret, so use the general one below.
+    # The message of a decoding error could reveal the Secret, so use the general one below.
+    with contextlib.suppress(ValueError):
+        url = _text_of(values, "url")
+        receiver = delivery.parse_receiver(url, _text_of(values, "authorization"), body_format)
+        if receiver is not None:
+            return receiver
     raise Refused(
         f"{source} must exist, and have an HTTP or HTTPS URL as its key url, and at most one line as authorization"
     )

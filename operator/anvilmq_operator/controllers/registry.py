@@ -170,6 +170,8 @@ class Registry:
         """The warnings of each FlowTemplate that only sending it to the broker can reveal."""
         self.active_cronjobs: dict[str, set[str]] = {}
         """The names of each namespace's CronJobs that are not suspended."""
+        self.without_orphaned_pauses: set[str] = set()
+        """The namespaces in which no deleted Queue has left its queue paused."""
         self.is_listed = False
         """Whether all resources have been listed once.
 

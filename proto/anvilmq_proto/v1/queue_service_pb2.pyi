@@ -52,7 +52,7 @@ class QueueConfig(_message.Message):
     def __init__(self, max_active: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., group_concurrency: _Optional[int] = ..., group_rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., on_group_failure: _Optional[_Union[GroupFailurePolicy, str]] = ..., ordering_delay_ms: _Optional[int] = ..., defaults: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ..., max_completed: _Optional[int] = ..., max_failed: _Optional[int] = ..., max_jobs: _Optional[int] = ..., paused: _Optional[bool] = ..., dead_letter_queue: _Optional[str] = ..., dead_letter_job: _Optional[str] = ..., dead_letter_expired: _Optional[bool] = ...) -> None: ...
 
 class Queue(_message.Message):
-    __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count", "retrying_count", "retrying_count_is_capped", "recent", "prioritized_count", "blocked", "group_wait")
+    __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count", "retrying_count", "retrying_count_is_capped", "recent", "prioritized_count", "blocked", "group_wait", "recent_failures", "paused_at_ms", "pause_is_orphaned")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
@@ -72,6 +72,9 @@ class Queue(_message.Message):
     PRIORITIZED_COUNT_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     GROUP_WAIT_FIELD_NUMBER: _ClassVar[int]
+    RECENT_FAILURES_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_IS_ORPHANED_FIELD_NUMBER: _ClassVar[int]
     queue: str
     config: QueueConfig
     counts: _types_pb2.JobCounts
@@ -91,7 +94,29 @@ class Queue(_message.Message):
     prioritized_count: int
     blocked: _types_pb2.Blocked
     group_wait: GroupWait
-    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., retrying_count_is_capped: _Optional[bool] = ..., recent: _Optional[_Union[QueueMetricPoint, _Mapping]] = ..., prioritized_count: _Optional[int] = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ..., group_wait: _Optional[_Union[GroupWait, _Mapping]] = ...) -> None: ...
+    recent_failures: RecentFailures
+    paused_at_ms: int
+    pause_is_orphaned: bool
+    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., retrying_count_is_capped: _Optional[bool] = ..., recent: _Optional[_Union[QueueMetricPoint, _Mapping]] = ..., prioritized_count: _Optional[int] = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ..., group_wait: _Optional[_Union[GroupWait, _Mapping]] = ..., recent_failures: _Optional[_Union[RecentFailures, _Mapping]] = ..., paused_at_ms: _Optional[int] = ..., pause_is_orphaned: _Optional[bool] = ...) -> None: ...
+
+class RecentFailures(_message.Message):
+    __slots__ = ("sources",)
+    class Source(_message.Message):
+        __slots__ = ("scheduler", "template", "is_direct", "first_at_ms", "last_at_ms")
+        SCHEDULER_FIELD_NUMBER: _ClassVar[int]
+        TEMPLATE_FIELD_NUMBER: _ClassVar[int]
+        IS_DIRECT_FIELD_NUMBER: _ClassVar[int]
+        FIRST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+        LAST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+        scheduler: str
+        template: str
+        is_direct: bool
+        first_at_ms: int
+        last_at_ms: int
+        def __init__(self, scheduler: _Optional[str] = ..., template: _Optional[str] = ..., is_direct: _Optional[bool] = ..., first_at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ...) -> None: ...
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
+    sources: _containers.RepeatedCompositeFieldContainer[RecentFailures.Source]
+    def __init__(self, sources: _Optional[_Iterable[_Union[RecentFailures.Source, _Mapping]]] = ...) -> None: ...
 
 class QueueTotals(_message.Message):
     __slots__ = ("added", "completed", "failed")
@@ -104,18 +129,20 @@ class QueueTotals(_message.Message):
     def __init__(self, added: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ...) -> None: ...
 
 class ListQueuesRequest(_message.Message):
-    __slots__ = ("name_prefix", "page_size", "page_token", "count_due_as_waiting", "names_only")
+    __slots__ = ("name_prefix", "page_size", "page_token", "count_due_as_waiting", "names_only", "include_failures")
     NAME_PREFIX_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     COUNT_DUE_AS_WAITING_FIELD_NUMBER: _ClassVar[int]
     NAMES_ONLY_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_FAILURES_FIELD_NUMBER: _ClassVar[int]
     name_prefix: str
     page_size: int
     page_token: str
     count_due_as_waiting: bool
     names_only: bool
-    def __init__(self, name_prefix: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_due_as_waiting: _Optional[bool] = ..., names_only: _Optional[bool] = ...) -> None: ...
+    include_failures: bool
+    def __init__(self, name_prefix: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_due_as_waiting: _Optional[bool] = ..., names_only: _Optional[bool] = ..., include_failures: _Optional[bool] = ...) -> None: ...
 
 class ListQueuesResponse(_message.Message):
     __slots__ = ("queues", "next_page_token")

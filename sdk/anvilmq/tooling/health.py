@@ -1,5 +1,6 @@
-"""Decides what is wrong with a queue or a scheduler. The CLI and the dashboard only choose the
-words.
+"""Decides which conditions apply to a queue or a scheduler.
+
+Status columns show them, and `anvilmq.monitoring` builds the list of problems from them.
 """
 
 from __future__ import annotations
@@ -42,18 +43,14 @@ SchedulerCondition = Literal[
 ]
 
 SLOW_WAIT_MS: Final = 5 * 60_000
-_MIN_FAILED_ATTEMPTS: Final = 5
+MIN_FAILED_ATTEMPTS: Final = 5
 
 
 def queue_conditions(queue: Queue) -> list[QueueCondition]:
     """Return the conditions that apply to a queue. Request the queue with
     `count_due_as_waiting`.
     """
-    recent = queue.recent
-    # A queue is failing if at least half of its recent attempts failed, or its jobs are retrying
-    # and none completes.
-    has_failures = queue.retrying_count > 0 or recent.failed_attempts >= _MIN_FAILED_ATTEMPTS
-    is_failing = has_failures and recent.failed_attempts >= recent.completed
+    is_failing = _is_failing(queue)
     is_paused, is_limited = queue.config.paused, queue.rate_limited_until_at_ms > 0
     # With many delayed jobs, the waiting count can miss those that are due. The waiting time
     # includes them.
@@ -74,6 +71,19 @@ def queue_conditions(queue: Queue) -> list[QueueCondition]:
         "blocked": bool(queue.blocked.reason),
     }
     return [condition for condition, applies in conditions.items() if applies]
+
+
+def _is_failing(queue: Queue) -> bool:
+    """Return whether at least half of the recent attempts failed, and their work is not done."""
+    recent = queue.recent
+    if recent.failed_attempts < recent.completed:
+        return False
+    if queue.retrying_count:
+        return True
+    keeps_failed_jobs = recent.failed > 0 and queue.counts.failed > 0
+    # The second case covers a queue that deletes its jobs as soon as they fail.
+    has_undone_work = keeps_failed_jobs or recent.failed > recent.completed
+    return has_undone_work and recent.failed_attempts >= MIN_FAILED_ATTEMPTS
 
 
 def dead_letter_targets(queues: Iterable[Queue]) -> set[str]:

@@ -12,6 +12,7 @@ from tests.e2e.campaign.manifests import PERMANENT_EXIT_CODE, Template
 from tests.e2e.campaign.record import condition
 
 _BLOCKED = ("NoWorker", "NoHandler", "RunBlocked")
+_WAITING_JOBS = ("NoWorker", "JobBlocked", "Backlog")
 _HISTORY_LIMITS = {"succeeded": 3, "failed": 1}
 
 
@@ -263,7 +264,10 @@ def _false_notices(record, snapshot):
         name, reason = change["name"], change["reason"]
         if not change["isProblem"]:
             continue
-        if change["kind"] == "Broker":
+        if change["kind"] == "Queue":
+            # The failed runs of a deleted template have no resource that could report them.
+            is_true = reason in _WAITING_JOBS or (reason == "FailedJobs" and bool(failed))
+        elif change["kind"] == "Broker":
             is_true = record.has_had_reason(name, reason)
         elif _is_about_failed_run(change):
             is_true = name in failed or has_retries

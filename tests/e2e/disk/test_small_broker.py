@@ -116,7 +116,7 @@ async def fail_a_backlog_that_fills_the_disk(site):
         await site.crash_soon()
         await site.wait_for("failing")
     if site.has_volume:
-        assert "wait for their dead letters" in await site.doctor()
+        assert "has yet to add the dead letters" in await site.doctor()
     await site.crash()
 
 

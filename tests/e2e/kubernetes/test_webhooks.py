@@ -18,7 +18,7 @@ import httpx
 import pytest
 import yaml
 
-from anvilmq import Fail, Job
+from anvilmq import Fail, Job, JobFailed
 from anvilmq_proto.v1 import job_service_pb2
 from tests.e2e.docs import snippets
 from tests.e2e.kubernetes import plugin, pools
@@ -302,6 +302,36 @@ def test_each_problem_and_each_recovery_gives_one_notice(shop, chat):
         (SECRET_PATH, AUTHORIZATION)
     }
     assert not any(b"the disk is full" in request.body for request in chat.requests)
+
+
+def test_failed_job_in_an_ordinary_queue_reaches_the_receiver(shop, team):
+    shop.apply(secret("anvilmq-notices", url=team.url(SECRET_PATH)))
+    with pools.connected(shop) as app:
+
+        @app.job(queue="payouts", name="pay")
+        async def pay(_job: Job, _args: None) -> None:
+            raise Fail("<!channel> the account is closed")
+
+        async def fail_once():
+            worker = app.worker()
+            await worker.start()
+            handle = await app.ref("payouts", "pay").add(None)
+            with pytest.raises(JobFailed):
+                await handle.result(timeout=pools.WAIT)
+            await worker.stop()
+            return handle.id
+
+        job_id = asyncio.run(fail_once())
+    wait_for_changes(team, shop, 1, "payouts")
+    assert not any(b"channel" in request.body for request in team.requests)
+    wait_until(
+        lambda: "payouts" in str(shop.get(BROKER)["status"].get("notice", {}).get("problems")),
+        "the Broker's status records the notice",
+        WAIT_S,
+    )
+    plugin.anvilmq(shop, f"job rm {job_id}")
+    wait_for_changes(team, shop, 2, "payouts")
+    assert changes(team, shop, "payouts") == [("FailedJobs", True), ("Recovered", False)]
 
 
 def test_secret_cannot_make_the_operator_call_another_host(shop, team):

@@ -57,8 +57,8 @@ def test_only_queues_with_ready_jobs_need_a_worker(shell, broker):
     shell.run("queue pause paused")
     broker.advance(1)
     assert problems(shell) == {
-        "workers": "ready jobs but no worker: mial",
-        "pauses": "paused: paused",
+        "workers": "Queue mial has no worker. 1 job waiting for up to 1s.",
+        "pauses": "Queue paused is paused. 1 job waiting for up to 1s.",
     }
 
 
@@ -95,7 +95,7 @@ def test_approval_is_a_warning_after_seven_days_until_it_is_approved(shell, brok
     broker.advance(60)
     assert (
         problems(shell)["approvals"]
-        == f"unanswered for 7 days or more: release in flow {flow_id} (7d)"
+        == f"Flow {flow_id} has had an unanswered approval for 7 days or more. The step release of flow has waited for 7d."
     )
     assert shell.run("doctor").code == 0
     shell.run("flow approve", flow_id, "release")
@@ -143,8 +143,11 @@ def test_full_disk_and_waiting_dead_letters_are_reported(shell, monkeypatch):
 
     monkeypatch.setattr(Admin, "get_storage_info", storage_info)
     found = problems(shell)
-    assert found["storage"] == "the disk is full, so adds fail (900 MiB used, 100 MiB free)"
-    assert found["letters"] == "failed jobs that wait for their dead letters: 1,200"
+    assert (
+        found["storage"]
+        == "The broker is out of disk space. Adds fail because the disk is full. 900 MiB are used, and 100 MiB are free."
+    )
+    assert "has yet to add the dead letters of 1,200 failed jobs" in found["letters"]
     assert "also empty the dead-letter queue" in shell.run("doctor").out
 
 
@@ -157,7 +160,7 @@ def test_writes_that_a_damaged_log_lost_are_reported(shell, broker, monkeypatch)
 
     monkeypatch.setattr(Admin, "get_storage_info", storage_info)
     assert problems(shell)["writes"].startswith(
-        "a damaged write-ahead log lost at least 50 acknowledged transactions"
+        "The broker has lost writes. A damaged write-ahead log lost at least 50 acknowledged transactions"
     )
 
 
@@ -173,7 +176,7 @@ def test_old_failures_that_were_deleted_for_space_are_reported(shell, broker, mo
 
     monkeypatch.setattr(Admin, "get_storage_info", storage_info)
     assert problems(shell)["failures"] == (
-        "old failed jobs that were deleted for space in the last 2h: 1,200, from mail, payouts"
+        "The broker has deleted 1,200 old failed jobs for space. They were deleted in the last 2h, from mail, payouts."
     )
 
 
@@ -216,7 +219,51 @@ def test_failing_schedule_is_reported(shell, broker, tmp_path):
     assert shell.run("schedule apply scheduler.yaml").code == 0
     shell.run("schedule run digest")
     broker.fail(broker.claim())
-    assert problems(shell) == {"schedules": "stopped or failing: digest"}
+    assert problems(shell) == {
+        "schedules": "Scheduler digest is failing. The last run failed. ValueError: no such image.",
+        "failed": "Queue mail has 1 failed job. The latest failure was at 2030-03-17T17:46:40.000Z.",
+    }
+
+
+def test_strict_fails_for_a_problem_but_not_for_a_pause(shell, broker):
+    broker.add("paused")
+    shell.run("queue pause paused")
+    assert shell.run("doctor --strict").code == 0
+    job_id = broker.add_failed()
+    assert shell.run("doctor").code == 0
+    assert shell.run("doctor --strict").code == 1
+    shell.run("job rm", job_id)
+    assert shell.run("doctor --strict").code == 0
+
+
+def test_strict_fails_if_the_token_cannot_read_the_queues(shell, broker):
+    broker.inject("ListQueues", errors.PermissionDenied("the token lacks the read scope"))
+    assert shell.run("doctor --strict").code == 1
+
+
+def test_json_has_each_field_of_a_problem(shell, broker):
+    broker.add("mial")
+    broker.advance(90)
+    assert shell.run("doctor -o json").json["problems"] == [
+        {
+            "kind": "NoWorker",
+            "subject": {"kind": "Queue", "name": "mial"},
+            "since": "2030-03-17T17:46:40.000Z",
+            "summary": "Queue mial has no worker",
+            "cause": "1 job waiting for up to 1m30s.",
+            "remedy": "Check the queue's name, or start a worker with `anvilmq worker run`. The waiting jobs then run.",
+            "expected": False,
+        }
+    ]
+
+
+def test_table_shows_ten_problems_of_a_kind_and_json_shows_all(shell, broker):
+    for number in range(12):
+        broker.add(f"queue-{number}")
+    text = shell.run("doctor").out
+    assert text.count("has no worker") == 10
+    assert "2 more of the kind NoWorker" in text
+    assert len(shell.run("doctor -o json").json["problems"]) == 12
 
 
 def test_job_that_holds_a_group_is_named(shell, broker):
@@ -228,7 +275,7 @@ def test_job_that_holds_a_group_is_named(shell, broker):
     broker.advance(1)
     assert (
         problems(shell)["groups"]
-        == f"jobs have waited 5m behind job {holder} in group 'alice': mail"
+        == f"Queue mail has jobs waiting behind a group. Jobs of alice have waited 5m behind job {holder}."
     )
 
 

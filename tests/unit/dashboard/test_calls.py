@@ -48,11 +48,13 @@ def intercept(monkeypatch, on_request):
     monkeypatch.setattr(Channel, "unary", intercepted)
 
 
-async def test_overview_makes_five_calls(troubled, monkeypatch):
+async def test_overview_makes_five_calls_for_its_problems_and_one_for_its_details(
+    troubled, monkeypatch
+):
     requests = []
     intercept(monkeypatch, requests.append)
     text = await troubled.read("/")
-    assert len(requests) == 5
+    assert len(requests) == 6
     assert "mail has 1 failed job Timeout: no mail" in text
     assert "account-1 stopped after CardDeclined" in text
     assert "Scheduler manual is failing" in text

@@ -109,7 +109,7 @@ async def test_held_job_shows_its_reason(site):
         site, *await site.claim("orders"), "RELEASE", hold=True, reason="the code lacks a patch"
     )
     assert "Held the code lacks a patch" in await site.read(f"/jobs/{job_id}")
-    assert "orders has a blocked job" in await site.read("/")
+    assert "orders has a held job" in await site.read("/")
 
 
 async def test_held_job_can_be_continued_after_a_warning(site):

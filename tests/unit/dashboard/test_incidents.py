@@ -7,7 +7,7 @@ import pytest
 
 from anvilmq_dashboard import server
 from anvilmq_dashboard.web.proxy import TrustedProxy
-from anvilmq_proto.v1.job_service_pb2 import PromoteJobRequest
+from anvilmq_proto.v1.job_service_pb2 import PromoteJobRequest, RetryJobsRequest
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED, JOB_STATE_WAITING
 from tests.support.dashboard_site import http_client, text_of
 
@@ -201,3 +201,16 @@ async def test_search_opens_the_job_with_a_custom_id_or_lists_several(site):
     listing = (await site.http.get("/jobs?search=order-7")).text
     assert job_id in listing
     assert other_id in listing
+
+
+async def test_queue_stops_failing_once_its_failed_jobs_have_completed(site):
+    await site.add("mail", count=7)
+    await site.work("mail", 7, error="Timeout: no response")
+    page = await site.http.get("/")
+    assert "mail is failing" in text_of(page)
+    assert '<a href="/errors">Failed attempts' in page.text
+    await site.admin.retry_jobs(RetryJobsRequest(filter={"queue": "mail"}))
+    await site.work("mail", 7)
+    page = await site.http.get("/")
+    assert "No queue or scheduler needs attention" in text_of(page)
+    assert "<h2>Failed attempts</h2>" in page.text

@@ -63,7 +63,7 @@ async def test_overview_names_the_queues_that_it_does_not_describe(site):
     for number in range(16):
         await site.add(f"queue-{number:02}")
     await site.add_failed("mail")
-    assert "in 5 more queues: mail (1 failed), queue-12" in await site.read("/")
+    assert "2 more problems: queue-15 has no worker , mail has 1 failed job" in await site.read("/")
 
 
 async def test_approval_shows_its_run(site):

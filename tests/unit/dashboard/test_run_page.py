@@ -121,7 +121,7 @@ async def test_overview_warns_of_an_approval_after_seven_days(site, monkeypatch)
     skip_ahead(monkeypatch, 7 * 86_400_000)
     await site.add("other", delay_ms=60_000)  # A command makes the engine read the clock.
     assert (
-        "1 approval unanswered for 7 days or more The oldest is release in deploy"
+        "has had an unanswered approval for 7 days or more The step release of deploy"
         in await site.read("/")
     )
 

@@ -158,7 +158,7 @@ async def test_stopped_repair_is_reported_until_it_is_dismissed(site):
     await repair(site)
     await work(site, 1, "Error: still down")
     assert "2030-12-20 02:00 did not complete: its run failed." in await site.read(PAGE)
-    assert "The repair of billing has stopped" in await site.read("/")
+    assert "Scheduler billing has a repair that stopped" in await site.read("/")
     await post(site, "/actions/dismiss-repair?id=billing")
     assert "has stopped" not in await site.read("/")
 

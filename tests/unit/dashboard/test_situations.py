@@ -16,6 +16,7 @@ from anvilmq_cli.output.terminal import Terminal
 from anvilmq_operator.plan import blockers
 from anvilmq_operator.plan.schedulers import run_health
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest
+from tests.support import problem_reference
 from tests.support.situations import SITUATIONS
 from tests.unit.cli.shell import Stream
 
@@ -48,11 +49,16 @@ async def test_every_tool_reports_the_situation(site, situation):
         name,
         situation.queue_list,
     ]
-    findings = json.loads(await cli(site, "doctor", "-o", "json"))["checks"]
+    report = json.loads(await cli(site, "doctor", "-o", "json"))
+    # Another test checks `situation.alerts` against Prometheus.
+    documented = [problem_reference.KINDS[problem["kind"]].alerts for problem in report["problems"]]
+    assert situation.alerts <= set().union(*documented)
+    assert all(alerts & situation.alerts for alerts in documented if alerts)
+    findings = report["checks"]
     naming = {
         one["check"]
         for one in findings
-        if one["status"] != "ok" and one["detail"].endswith(f": {name}")
+        if one["status"] != "ok" and one["detail"].split()[1:2] == [name]
     }
     assert naming == situation.doctor
     assert await badge(site, f"/queue?name={name}") == situation.dashboard_queue

@@ -64,7 +64,7 @@ async def test_dead_letters_call_for_a_redrive(site, path):
     await site.add_failed("mail")
     text = await site.read(path)
     assert "dead has 1 dead letter" in text
-    assert "Start a worker" not in text
+    assert "start a worker" not in text
 
 
 def test_shares_are_proportional():

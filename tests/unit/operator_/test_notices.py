@@ -16,22 +16,23 @@ from yarl import URL
 
 from anvilmq import errors
 from anvilmq.admin import Admin
+from anvilmq.monitoring.notices.bodies import Format
+from anvilmq.monitoring.notices.delivery import Receiver
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import receivers
 from anvilmq_operator.controllers.notices.notices import Notices
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan.notices.notice_bodies import Format
 from anvilmq_operator.render.tokens import encoded
 from anvilmq_proto.v1.flow_service_pb2 import CancelFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
-from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest, GetJobRequest
+from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest, DeleteJobRequest, GetJobRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import (
     DeleteSchedulerRequest,
     GetSchedulerRequest,
     RepairSchedulerRequest,
     TriggerSchedulerRequest,
 )
-from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ReportProgressRequest
 from tests.support.sample_shop import Shop
 from tests.unit.operator_.harness import make_scheduler
@@ -777,7 +778,7 @@ async def test_namespaces_take_turns_at_a_shared_receiver(team, monkeypatch):
     sender = receivers.Sender(team.harness.clock, interval_s=60)
     for path in ("shared", "shared", "own", "shared"):
         await sender.post(
-            receivers.Receiver(URL(f"http://127.0.0.1:{team.port}/{path}"), "", Format.TEXT), {}
+            Receiver(URL(f"http://127.0.0.1:{team.port}/{path}"), "", Format.TEXT), {}
         )
     assert waits == [0, 1, 0, 2]
 
@@ -838,3 +839,85 @@ async def test_notice_says_when_the_files_of_a_failed_run_expire(team):
     failed = (await team.admin.get_job(GetJobRequest(job_id=run.flow_id))).job
     expiry = datetime.fromtimestamp(failed.finished_at_ms // 1_000 + 7_200, UTC)
     assert f"at step `load`. Its files expire at {expiry:%Y-%m-%dT%H:%M:%SZ}." in team.last_line()
+
+
+async def minutes_of(team, count):
+    """Return the changes that are sent while the operator checks once a minute."""
+    return [change for _ in range(count) for change in await team.after(1)]
+
+
+async def test_failed_job_in_an_ordinary_queue_is_reported_once_across_restarts(team):
+    job_id = await Shop(team.admin).add_failed("payouts", error="Error: <!channel>")
+    assert await minutes_of(team, 2) == [("payouts", "FailedJobs")]
+    assert "`kubectl anvilmq job retry --queue payouts -n shop`" in team.last_line()
+    assert "channel" not in str(team.requests[0].body)
+    team.restart()
+    assert await minutes_of(team, 70) == []
+    await team.admin.delete_job(DeleteJobRequest(job_id=job_id))
+    team.restart()
+    assert await minutes_of(team, 7) == [("payouts", "Recovered")]
+    assert "problems" not in team.harness.status("Broker", "default").get("notice", {})
+
+
+async def test_scheduler_in_code_is_reported_beside_a_resource_and_neither_twice(team):
+    await Shop(team.admin).schedule("in-code", "reports", "@manual")
+    await team.tick(FAIL, "nightly", "in-code")
+    assert await minutes_of(team, 70) == [("nightly", "RunFailed"), ("in-code", "RunFailed")]
+    kinds = [change["kind"] for change in team.requests[0].body["changes"]]
+    assert kinds == ["JobScheduler", "Scheduler"]
+
+
+async def test_missing_worker_of_a_resource_is_not_also_reported_for_its_queue(team):
+    await team.admin.trigger_scheduler(TriggerSchedulerRequest(name="nightly"))
+    await Shop(team.admin).add("mail")
+    await team.check_health()
+    assert await minutes_of(team, 30) == [("nightly", "NoWorker"), ("mail", "NoWorker")]
+
+
+async def test_failed_flow_run_is_not_also_reported_for_its_queue(team):
+    await team.fail_flow_run()
+    assert await minutes_of(team, 30) == [("run-1", "Failed")]
+
+
+async def test_setting_limits_notices_to_resources(team):
+    team.restart(notice_problems=False)
+    await Shop(team.admin).add_failed("payouts")
+    await team.tick(FAIL)
+    assert await minutes_of(team, 10) == [("nightly", "RunFailed")]
+    assert "GetStorageInfo" not in team.harness.link.calls
+
+
+async def test_idle_broker_is_read_once_in_five_minutes(team):
+    team.harness.link.calls.clear()
+    assert await minutes_of(team, 20) == []
+    assert team.harness.link.calls.count("ListSchedulers") == 4
+    await Shop(team.admin).add_failed("payouts")
+    assert await minutes_of(team, 5) == [("payouts", "FailedJobs")]
+
+
+async def test_overdue_notice_names_the_awaited_tick(team):
+    await Shop(team.admin).schedule("import", "imports", "0 6 * * *")
+    waits = {"schedule": "0 2 * * *", "after": [{"scheduler": "import"}], "overdueAfterSeconds": 60}
+    await team.harness.apply("JobScheduler", make_scheduler(**waits))
+    tick_at_ms = (await team.harness.scheduler("nightly")).next_tick_at_ms
+    team.harness.clock.advance(tick_at_ms - team.harness.clock.wall_ms())
+    await team.check_health()
+    team.harness.clock.advance(2 * MINUTE_MS)
+    await team.check_health()
+    assert ("nightly", "Overdue") in await team.after(0)
+    assert "It waits for the tick of import at " in team.requests[-1].body["text"]
+
+
+async def test_hold_is_reported_once_and_so_is_its_end(team):
+    info = await team.admin.get_server_info(GetServerInfoRequest())
+    info.restore_held_at_ms = info.now_at_ms
+    team.harness.link.responses["GetServerInfo"] = info
+    await team.harness.converge("Broker", "default")
+    assert await minutes_of(team, 10) == [("default", "RestoreHeld")]
+    await team.check_health()
+    assert "on hold after a restore" in team.harness.status("JobScheduler", "nightly")["problem"]
+    del team.harness.link.responses["GetServerInfo"]
+    await team.harness.converge("Broker", "default")
+    assert await minutes_of(team, 10) == [("default", "Recovered")]
+    await team.check_health()
+    assert "problem" not in team.harness.status("JobScheduler", "nightly")

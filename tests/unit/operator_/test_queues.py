@@ -154,3 +154,16 @@ async def test_count_that_a_migration_has_cleared_is_applied_again(harness, admi
     await harness.converge("Broker", "default")
     await resync(harness)
     assert (await stored(admin)).config.max_completed == 10_000
+
+
+async def test_broker_names_a_queue_that_stays_paused_after_its_resource_is_deleted(harness, admin):
+    await admin.pause_queue(pb.PauseQueueRequest(queue="by-hand"))
+    await apply(harness, paused=True)
+    assert "pausedQueues" not in await harness.broker_status()
+    await harness.remove("Queue", "mail")
+    assert harness.status("Broker", "default")["pausedQueues"] == ["mail"]
+    ready = (await harness.broker_status())["Ready"]
+    assert ready.startswith("True/Available: queue mail stays paused")
+    assert "`kubectl anvilmq queue resume mail -n shop`" in ready
+    await admin.resume_queue(pb.ResumeQueueRequest(queue="mail"))
+    assert "pausedQueues" not in await harness.broker_status()

@@ -86,6 +86,20 @@ class GroupWait(Value, frozen=True):
     holder: JobRef
 
 
+class FailureSource(Value, frozen=True):
+    """A queue's recently failed jobs that were started in the same way.
+
+    Attributes:
+        is_direct: Whether the template's runs were started by neither a scheduler nor a FlowRun.
+    """
+
+    scheduler: str
+    template: str
+    is_direct: bool
+    first_at_ms: int
+    last_at_ms: int
+
+
 class QueueRecord(Value, frozen=True):
     """A queue's controls and current activity.
 
@@ -111,6 +125,7 @@ class QueueRecord(Value, frozen=True):
     prioritized: int = 0
     blocked: Blocked | None = None
     group_wait: GroupWait | None = None
+    recent_failures: tuple[FailureSource, ...] | None = None
 
 
 class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
@@ -182,6 +197,7 @@ class ListQueues(msgspec.Struct, frozen=True, array_like=True, tag=806):
     allowed: list[str] | None = None
     count_due_as_waiting: bool = False
     names_only: bool = False
+    include_failures: bool = False
 
 
 class QueuePage(msgspec.Struct, frozen=True, array_like=True, tag=807):

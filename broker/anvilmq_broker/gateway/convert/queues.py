@@ -115,6 +115,18 @@ def queue_message(record: QueueRecord) -> pb.Queue:
     )
     if controls.settings.dead_letter_expired:
         message.config.dead_letter_expired = True
+    if controls.paused:
+        message.paused_at_ms = min(
+            at_ms
+            for at_ms in (controls.paused_at_ms, controls.declared_pause_at_ms)
+            if at_ms is not None
+        )
+        has_declared_pause = controls.declared_pause_at_ms is not None
+        message.pause_is_orphaned = controls.is_released and has_declared_pause
+    if record.recent_failures is not None:
+        message.recent_failures.SetInParent()
+        for source in record.recent_failures:
+            message.recent_failures.sources.add(**asdict(source))
     if record.totals is not None:
         message.totals.added, message.totals.completed, message.totals.failed = record.totals
     if record.recent is not None:

@@ -49,6 +49,7 @@ async def list_queues(
         call.allowed,
         request.count_due_as_waiting,
         request.names_only,
+        request.include_failures,
     )
     page = await context.query(query, QueuePage)
     return pb.ListQueuesResponse(

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import secrets
+from functools import partial
 
 import msgspec
 
 from anvilmq import errors
 from anvilmq.admin import Admin
+from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import conditions, model
+from anvilmq_operator.clients.rpc import PAGE
 from anvilmq_operator.controllers.brokers.restores import Restorer
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition
 from anvilmq_operator.render import tokens as t
-from anvilmq_proto.v1 import system_service_pb2
+from anvilmq_proto.v1 import queue_service_pb2, system_service_pb2
 
 
 def effective(
@@ -72,3 +75,25 @@ class Reconciliation:
         except errors.AnvilError as error:
             self.ctx.log.info("broker_silent", namespace=self.namespace, error=str(error))
             return None
+
+    async def fetch_paused_queues(self) -> tuple[str, ...] | None:
+        """Return the queues whose pause has outlived its resource, or None to keep the status.
+
+        Only the deletion of a Queue adds such a queue, so a broker without any is rarely asked.
+        """
+        checked = self.ctx.registry.without_orphaned_pauses
+        if self.namespace in checked and "pausedQueues" not in self.resource.status:
+            return None
+        checked.add(self.namespace)  # A deletion during the calls undoes this.
+        request = queue_service_pb2.ListQueuesRequest(page_size=PAGE)
+        fetch = partial(self.ctx.brokers.call, self.namespace, Admin.list_queues, request)
+        try:
+            queues = [queue async for page in all_pages(request, fetch) for queue in page.queues]
+        except errors.AnvilError as error:
+            self.ctx.log.info("broker_silent", namespace=self.namespace, error=str(error))
+            checked.discard(self.namespace)
+            return None
+        names = tuple(queue.queue for queue in queues if queue.pause_is_orphaned)
+        if names:
+            checked.discard(self.namespace)
+        return names

@@ -92,6 +92,7 @@ async def report(
         failing_calls=tuple(info.failing_calls) if info else (),
         up_to_date=upgrade.condition,
         awaited=wait_message,
+        paused_queues=await state.fetch_paused_queues() if version else None,
         lacks_resources=_lacks_resources(state),
     )
     now = state.ctx.clock.wall_ms()

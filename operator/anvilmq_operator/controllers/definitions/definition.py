@@ -120,6 +120,10 @@ async def delete_or_release(
             type=definitions.TYPES[key.kind], name=name, owner=owner
         )
         await ctx.brokers.call(namespace, Admin.release_definition, release)
+        if key.kind == model.QUEUE:
+            # The Broker's status names the queue if it stays paused.
+            ctx.registry.without_orphaned_pauses.discard(namespace)
+            ctx.queue.add(model.broker_key(namespace))
     else:
         await KINDS[key.kind].delete(ctx, namespace, name, owner)
         if key.kind == model.FLOW_TEMPLATE:

@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,11 +16,15 @@ import structlog
 from msgspec.structs import replace
 
 from anvilmq import errors
+from anvilmq.monitoring.notices.bodies import MAX_LISTED, RECOVERED
+from anvilmq.monitoring.notices.delivery import Receiver, Refused
+from anvilmq.monitoring.notices.ledger import Report
 from anvilmq_operator import model
 from anvilmq_operator.clients import notice_runs, receivers
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import Clock
+from anvilmq_operator.controllers.notices.problem_watch import ProblemWatch
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects
 from anvilmq_operator.plan.notices import notices as plan
@@ -70,6 +75,7 @@ class _Namespace:
         pending: The changes to send. A problem stays here even if it ends or its resource is
             deleted.
         next_search_ms: When to look for stuck runs again.
+        watch: Follows the broker's list of problems, once the namespace has a Broker.
     """
 
     resources: dict[model.Key, _Followed] = field(default_factory=dict)
@@ -78,6 +84,7 @@ class _Namespace:
     next_search_ms: float = -math.inf
     consecutive_failures: int = 0
     lacks_receiver: bool = False
+    watch: ProblemWatch | None = None
 
     def find(self, key: model.Key, uid: str) -> _Followed | None:
         """Return the followed resource, or None if there is none with this key and UID."""
@@ -118,6 +125,8 @@ class Notices:
             record = msgspec.convert(resource.notice, Record)
             followed = _Followed(Subject(key, resource.uid), record, saved=record)
             state.resources[key] = followed
+            if key.kind == model.BROKER and self.is_enabled and self._settings.notice_problems:
+                state.watch = ProblemWatch(self._settings, self._clock, record.problems)
         reading = notice_subjects.reread(resource, previous, self._clock.wall_ms())
         followed.subject = replace(followed.subject, reading=reading)
         if followed.record.count is None and not followed.subject.reading.has_finished_runs:
@@ -184,18 +193,40 @@ class Notices:
         if self._clock.monotonic_ms() < state.next_request_ms:
             return
         await self._find_stuck_runs(namespace, state)
+        reports = await self._find_problems(namespace, state)
         self._drop_expired_changes(state)
         for followed in state.resources.values():
             self._update_pending(state, followed)
-        if state.pending:
-            await self._deliver(namespace, state)
+        if state.pending or reports:
+            await self._deliver(namespace, state, reports)
         elif state.consecutive_failures or not state.resources:
             # Nothing is left to send, so clear the error of a failed attempt, or of a namespace
             # that is now empty.
             self._set_error(namespace, state, error="")
+        broker = state.resources.get(model.broker_key(namespace))
+        if broker is not None and state.watch is not None:
+            broker.record = replace(broker.record, problems=state.watch.records)
         await self._save(state)
         if not (state.resources or state.pending):
             del self._namespaces[namespace]
+
+    async def _find_problems(self, namespace: str, state: _Namespace) -> list[Report]:
+        """Return the news in the broker's list of problems that no resource reports."""
+        watch = state.watch
+        broker = state.resources.get(model.broker_key(namespace))
+        if watch is None or broker is None:
+            return []
+        if broker.subject.reading.health is not Health.HEALTHY:
+            watch.interrupt()  # The Broker's own notice reports the outage.
+            return []
+        watch.templates |= {key.name for key in state.resources if key.kind == model.FLOW_TEMPLATE}
+        try:
+            is_current = await watch.refresh(self._brokers, namespace)
+        except (errors.AnvilError, KubeError) as error:
+            log.info("broker_silent", namespace=namespace, error=str(error))
+            watch.interrupt()
+            return []
+        return watch.due(broker.subject.reading) if is_current else []
 
     def _drop_expired_changes(self, state: _Namespace) -> None:
         """Give up on the unsent changes of deleted resources that are older than MAX_AGE_MS."""
@@ -226,6 +257,7 @@ class Notices:
             if key.kind in (model.FLOW_RUN, model.FLOW_TEMPLATE)
         ]
         if not owners:
+            _note_stuck_jobs(state, ())
             return
         # Only a FlowRun that has started has a flow ID.
         flow_runs = {
@@ -246,6 +278,7 @@ class Notices:
         except (errors.AnvilError, KubeError) as error:
             log.info("broker_silent", namespace=namespace, error=str(error))
             return
+        _note_stuck_jobs(state, stuck_runs.values())
         for followed in owners:
             subject = followed.subject
             if subject.stuck is not None and subject.stuck.run_id in unsuccessful:
@@ -275,7 +308,7 @@ class Notices:
             earlier = state.pending.get((subject.key, topic))
             if change is not None:
                 state.pending[subject.key, topic] = change
-            elif earlier is not None and (earlier.reason == plan.RECOVERED or earlier.is_repeat):
+            elif earlier is not None and (earlier.reason == RECOVERED or earlier.is_repeat):
                 # The unsent change no longer applies. Drop it if it is a recovery or a reminder,
                 # which would now be false. An unsent problem is kept, because the problem did
                 # happen.
@@ -287,7 +320,7 @@ class Notices:
                 has_ended = plan.has_ended(earlier, subject)
                 state.pending[subject.key, topic] = replace(earlier, has_ended=has_ended)
 
-    async def _deliver(self, namespace: str, state: _Namespace) -> None:
+    async def _deliver(self, namespace: str, state: _Namespace, reports: list[Report]) -> None:
         """Post the pending changes as one notice, and record them as reported.
 
         After an error, the changes stay pending and the next attempt is delayed. If no receiver is
@@ -300,10 +333,10 @@ class Notices:
         try:
             receiver = await receivers.find(self._kube, self._settings, namespace)
             if receiver is not None:
-                await self._post(namespace, receiver, changes)
+                await self._post(namespace, receiver, changes, reports)
             elif any(change.topic is Topic.TEST for change in changes):
                 error = _NO_RECEIVER
-        except receivers.Refused as refusal:
+        except Refused as refusal:
             error = str(refusal)
         # If `find` itself failed, as on an unreadable Secret, a receiver may still be configured.
         has_lookup_failed = receiver is None and error not in ("", _NO_RECEIVER)
@@ -312,6 +345,8 @@ class Notices:
         self._delay_next_request(state)
         if error:
             return
+        if reports and receiver is not None and state.watch is not None:
+            state.watch.record(reports)
         for change in changes:
             _remove_pending(state, change)
             followed = state.find(change.subject.key, change.subject.uid)
@@ -330,15 +365,16 @@ class Notices:
         state.next_request_ms = self._clock.monotonic_ms() + delay_ms
 
     async def _post(
-        self, namespace: str, receiver: receivers.Receiver, changes: list[Change]
+        self, namespace: str, receiver: Receiver, changes: list[Change], reports: list[Report]
     ) -> None:
         """Build the notice, with the details of its listed runs, and send it. Raises Refused."""
         settings = self._settings
-        run_ids = [change.run_id for change in changes[: notice_bodies.MAX_LISTED] if change.run_id]
+        run_ids = [change.run_id for change in changes[:MAX_LISTED] if change.run_id]
         notice = notice_bodies.Notice(
             namespace,
             changes,
             await notice_runs.describe(self._brokers, namespace, run_ids),
+            reports,
             cluster=settings.notice_cluster,
             dashboard_url=settings.notice_dashboard_url,
             with_errors=settings.notice_errors,
@@ -396,6 +432,11 @@ class Notices:
                     )
                     return
             followed.saved = record
+
+
+def _note_stuck_jobs(state: _Namespace, runs: Iterable[notice_runs.StuckRun]) -> None:
+    if state.watch is not None:
+        state.watch.stuck_jobs = [run.job for run in runs]
 
 
 def _remove_pending(state: _Namespace, change: Change) -> None:

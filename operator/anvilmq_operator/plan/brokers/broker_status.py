@@ -26,6 +26,7 @@ from anvilmq_proto.v1.system_service_pb2 import Certificate, GetStorageInfoRespo
 PROVISIONING_MS: Final = 30_000
 """A new Broker reports Provisioning for this long before it reports PodNotReady."""
 _MAX_ERROR_LENGTH: Final = 2_048
+_MAX_PAUSED_QUEUES: Final = 100
 _HOLD_MESSAGE: Final = (
     f"{blockers.RESTORE_HELD}; schedules then catch up on their ticks since the restore, and a "
     "suspension prevents that only if it has reached the restored broker"
@@ -65,6 +66,7 @@ class Outcome(msgspec.Struct, frozen=True):
         restore: The latest requested restore, if there has been one.
         certificates: The certificates that the broker uses.
         failing_calls: The kinds of calls that keep failing with internal errors.
+        paused_queues: The queues whose pause has outlived its resource, or None if unknown.
         lacks_resources: Whether this is a default Broker that no resource uses any more.
     """
 
@@ -82,6 +84,7 @@ class Outcome(msgspec.Struct, frozen=True):
     restore: Restore | None = None
     certificates: tuple[Certificate, ...] = ()
     failing_calls: tuple[str, ...] = ()
+    paused_queues: tuple[str, ...] | None = None
     lacks_resources: bool = False
 
     @property
@@ -102,6 +105,9 @@ def status(
         result["lostNode"] = node
     if outcome.failing_calls:
         result["failingCalls"] = list(outcome.failing_calls)
+    result.pop("pausedQueues", None)
+    if paused_queues := _paused_queues(observed, outcome):
+        result["pausedQueues"] = paused_queues
     _update_restore_hold(result, outcome)
     _update_expiring_certificate(result, outcome, _authority(observed, now_ms))
     _update_backup(result, broker, outcome, now_ms)
@@ -322,6 +328,7 @@ def _available(
     warning = (
         outcome.connection_error
         or _internal_errors_warning(outcome)
+        or _paused_queues_warning(observed, outcome)
         or _shrink_warning(observed, broker)
         or _first_backup_warning(observed, broker, outcome)
         or _placement_warning(observed)
@@ -330,6 +337,24 @@ def _available(
         message = warning or _NO_RESOURCES_MESSAGE
         return DesiredCondition(Condition.READY, Status.TRUE, Reason.NO_RESOURCES, message)
     return DesiredCondition(Condition.READY, Status.TRUE, Reason.AVAILABLE, warning)
+
+
+def _paused_queues(observed: plan.Observed, outcome: Outcome) -> list[str]:
+    """Return the value of `status.pausedQueues`, which is kept if the broker was not asked."""
+    if outcome.paused_queues is None:
+        return list(observed.broker.status.get("pausedQueues", ()))
+    return list(outcome.paused_queues[:_MAX_PAUSED_QUEUES])
+
+
+def _paused_queues_warning(observed: plan.Observed, outcome: Outcome) -> str:
+    queues = _paused_queues(observed, outcome)
+    if not queues:
+        return ""
+    others = ", like the others in status.pausedQueues" if queues[1:] else ""
+    return (
+        f"queue {queues[0]} stays paused although its Queue has been deleted{others}; to let its "
+        f"jobs run, use `anvilmq queue resume {queues[0]}`"
+    )
 
 
 def _node_holding_volume(observed: plan.Observed, now_ms: int) -> str:

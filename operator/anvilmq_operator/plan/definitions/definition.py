@@ -14,7 +14,7 @@ from anvilmq.manifests.definitions import spec_hash
 from anvilmq.manifests.specs import ManifestError, TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
-from anvilmq_operator.plan import deadlines, verdicts, view
+from anvilmq_operator.plan import blockers, deadlines, verdicts, view
 from anvilmq_operator.plan.schedulers import run_health
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
@@ -251,12 +251,14 @@ def waiting(resource: model.Resource, reason: Reason, message: str, now_ms: int)
 
 
 def outage_message(broker: BrokerView, now_ms: int) -> str:
-    """Return the Ready message of an applied definition, which names a lasting outage.
+    """Return the Ready message of an applied definition, which names a lasting outage or a hold.
 
     An ordinary restart is shorter, and so does not rewrite the status of every definition.
     """
     if broker.state is BrokerState.NOT_READY and broker.outage_ms(now_ms) >= _LASTING_OUTAGE_MS:
         return "nothing runs, because the namespace's Broker is not ready"
+    if broker.is_on_hold:
+        return blockers.RESTORE_HELD
     return ""
 
 

@@ -1,4 +1,4 @@
-"""Builds the body of a notice in each format.
+"""Words the operator's notices, which report resources and then the broker's other problems.
 
 Its text has only names from manifests, reasons, IDs and dates, so a job or a sender cannot add a
 mention or a link.
@@ -9,21 +9,22 @@ from __future__ import annotations
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from enum import StrEnum
 from typing import Any, Final
 
 import msgspec
 
+from anvilmq.monitoring.notices import bodies
+from anvilmq.monitoring.notices.bodies import MAX_LISTED, MAX_TEXT, TEST, Format, Item
+from anvilmq.monitoring.notices.ledger import Report
+from anvilmq.monitoring.problems.model import harmless
 from anvilmq.tooling import flow_steps
 from anvilmq_operator import commands, conditions, model
-from anvilmq_operator.plan.notices.notices import TEST, Change, Topic
+from anvilmq_operator.plan.notices.notices import Change, Topic
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
-MAX_LISTED: Final = 20
-MAX_TEXT: Final = 2_000
-"""Discord's limit, which is the lowest of the common receivers."""
 _MAX_STEP: Final = 200
+_RECOVERY_RANK: Final = 2
 _BROKER_PREDICATES: Final = {
     Topic.UPGRADE: "has failed its upgrade",
     Topic.DATA: "may have lost its data",
@@ -42,14 +43,6 @@ _ENDED_BROKER_PREDICATES: Final = {
 _UNHEALTHY_STATES: Final = {model.BROKER: "not ready", model.FLOW_RUN: "stuck"}
 
 
-class Format(StrEnum):
-    """The values of the key `format` in a receiver's Secret."""
-
-    JSON = "json"
-    TEXT = "text"
-    TEAMS = "teams"
-
-
 class Run(msgspec.Struct, frozen=True):
     """The broker's details of a change's run. `date` is set only if a scheduler started it."""
 
@@ -65,12 +58,14 @@ class Notice(msgspec.Struct, frozen=True):
     Attributes:
         changes: Every change, in the order that `by_priority` gives.
         runs: The runs of the listed changes by ID, as far as the broker could describe them.
+        reports: The changes in the broker's list of problems.
         dashboard_url: The address of the dashboard, in which `{namespace}` is replaced.
     """
 
     namespace: str
     changes: Sequence[Change]
     runs: Mapping[str, Run]
+    reports: Sequence[Report] = ()
     cluster: str = ""
     dashboard_url: str = ""
     with_errors: bool = False
@@ -100,7 +95,7 @@ def _rank(change: Change) -> int:
     """
     if change.subject.key.kind == model.BROKER:
         return 0
-    return 1 if change.is_problem else 2
+    return 1 if change.is_problem else _RECOVERY_RANK
 
 
 def describe_flow(flow: flow_service_pb2.GetFlowResponse, files_expire_ms: int = 0) -> Run:
@@ -148,67 +143,54 @@ def _failed_path(node: flow_service_pb2.FlowTree) -> list[str]:
 
 def body(notice: Notice, format: Format) -> dict[str, Any]:
     """Build the JSON body of a request."""
-    lines = _lines(notice, format)
-    if format is Format.TEAMS:
-        return _teams_card(lines)
-    text = "\n".join(lines)
-    if format is Format.TEXT:
-        return {"text": text}
-    entries = [_entry(notice, change) for change in notice.changes[:MAX_LISTED]]
-    omitted = len(notice.changes) - len(entries)
-    fields = {"text": text, "namespace": notice.namespace, "changes": entries, "omitted": omitted}
+    namespace = notice.namespace
+    problems = [change for change in notice.changes if _rank(change) < _RECOVERY_RANK]
+    recoveries = notice.changes[len(problems) :]
+    items = itertools.chain(
+        (_item(notice, change, format) for change in problems),
+        (_report_item(notice, report) for report in notice.reports),
+        (_item(notice, change, format) for change in recoveries),
+    )
+    fields = {"namespace": namespace}
+    cluster = ""
     if notice.cluster:
         fields["cluster"] = notice.cluster
-    return fields
+        cluster = f" of cluster `{notice.cluster}`"
+    command = "kubectl get jobschedulers,flowruns,flowtemplates"
+    if notice.reports:
+        command = "anvilmq doctor"
+
+    def closing_line(count: int) -> str:
+        return commands.with_namespace(bodies.more_changes(count, command), namespace)
+
+    return bodies.build(
+        format,
+        f"AnvilMQ in namespace `{namespace}`{cluster}:",
+        list(itertools.islice(items, MAX_LISTED)),
+        total=len(notice.changes) + len(notice.reports),
+        closing_line=closing_line,
+        fields=fields,
+    )
 
 
-def _teams_card(lines: list[str]) -> dict[str, Any]:
-    # Adaptive Cards have no style for code, and would show the backticks.
-    blocks = [{"type": "TextBlock", "text": line.replace("`", ""), "wrap": True} for line in lines]
-    card = {
-        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
-        "type": "AdaptiveCard",
-        "version": "1.2",
-        "body": blocks,
-    }
-    attachment = {
-        "contentType": "application/vnd.microsoft.card.adaptive",
-        "contentUrl": None,
-        "content": card,
-    }
-    return {"type": "message", "attachments": [attachment]}
+def _item(notice: Notice, change: Change, format: Format) -> Item:
+    line = commands.with_namespace(_line(notice, change, format), notice.namespace, MAX_TEXT)
+    return Item(line, _entry(notice, change))
 
 
-def _lines(notice: Notice, format: Format) -> list[str]:
-    """Return a heading, a line for each change that fits, and a line about the others."""
-    cluster = f" of cluster `{notice.cluster}`" if notice.cluster else ""
-    lines = [f"AnvilMQ in namespace `{notice.namespace}`{cluster}:"]
-    # Reserve space for the heading, and for the closing line at its longest with its newline.
-    room = MAX_TEXT - len(lines[0]) - len(_more(notice.namespace, len(notice.changes))) - 1
-    omitted = len(notice.changes)
-    for change in notice.changes[:MAX_LISTED]:
-        line = commands.with_namespace(_line(notice, change, format), notice.namespace, MAX_TEXT)
-        room -= len(line) + 1
-        if room < 0:
-            break
-        lines.append(line)
-        omitted -= 1
-    if omitted:
-        lines.append(_more(notice.namespace, omitted))
-    return lines
-
-
-def _more(namespace: str, count: int) -> str:
-    """Return the closing line, which counts the changes that did not fit."""
-    changes = "is 1 more change" if count == 1 else f"are {count} more changes"
-    line = f"There {changes}. Run `kubectl get jobschedulers,flowruns,flowtemplates`."
-    return commands.with_namespace(line, namespace)
+def _report_item(notice: Notice, report: Report) -> Item:
+    """Describe a change in the broker's list, with commands that work in its namespace."""
+    broker_name = model.broker_key(notice.namespace).name
+    line, entry = bodies.item_of(report, broker_name, with_errors=notice.with_errors)
+    for field in entry.keys() & {"remedy", "error"}:
+        entry[field] = commands.with_namespace(entry[field], notice.namespace)
+    return Item(commands.with_namespace(line, notice.namespace, MAX_TEXT), entry)
 
 
 def _line(notice: Notice, change: Change, format: Format) -> str:
     """Describe one change. A problem ends with a link to its run, or a command that shows it."""
     if change.reason == TEST:
-        return "This is a test notice."
+        return bodies.TEST_LINE
     key = change.subject.key
     if not change.is_problem:
         return f"{key.kind} `{key.name}` has recovered."
@@ -219,6 +201,8 @@ def _line(notice: Notice, change: Change, format: Format) -> str:
     if change.topic is Topic.UPGRADE:
         # The operator wrote this message. It names the change, and says if the upgrade has stopped.
         sentences.append(f"{change.message[:1].upper()}{change.message[1:]}.")
+    if change.reason == Reason.OVERDUE and change.subject.awaited_input:
+        sentences.append(f"It waits for {harmless(change.subject.awaited_input)}.")
     if change.run_id:
         sentences.append(_run_sentence(change, notice.runs.get(change.run_id, Run())))
     url = _url(notice, change)

@@ -120,6 +120,7 @@ class Subject(msgspec.Struct, frozen=True):
         stuck: A run of a template or FlowRun that cannot progress.
         is_stuck_known: Whether the broker has been asked for such runs since the operator started.
         stopped_repair: A scheduler's repair, if it has stopped at a failure.
+        awaited_input: The tick of another scheduler that a scheduler is waiting for.
     """
 
     key: model.Key
@@ -131,6 +132,7 @@ class Subject(msgspec.Struct, frozen=True):
     stuck: Problem | None = None
     is_stuck_known: bool = False
     stopped_repair: Failure | None = None
+    awaited_input: str = ""
 
     @property
     def problems(self) -> tuple[Problem, ...]:
@@ -177,6 +179,7 @@ def with_failures(subject: Subject, definition: system_service_pb2.Definition) -
             may_be_failing=health.consecutive_failures > 0 or not health.last_success_at_ms,
             other_failure=_counted(BACKFILL_FAILED, health.backfill_failures),
             stopped_repair=_stopped_repair(health.repair),
+            awaited_input=health.awaited_input,
         )
     # A template's count of failed runs is part of its `last_run`.
     last = definition.last_run

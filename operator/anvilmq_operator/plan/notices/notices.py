@@ -15,14 +15,14 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from anvilmq.monitoring.notices import ledger
+from anvilmq.monitoring.notices.bodies import RECOVERED, TEST
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.notices.notice_subjects import Failure, Health, Problem, Subject
 from anvilmq_operator.reasons import Reason
 
 MAX_AGE_MS: Final = 3_600_000
 """A run that failed longer ago than this is not news."""
-TEST: Final = "Test"
-RECOVERED: Final = "Recovered"
 _NO_BROKER: Final = (Reason.BROKER_MISSING, Reason.BROKER_REQUIRED)
 _STUCK: Final = (Reason.NO_WORKER, Reason.RUN_BLOCKED)
 
@@ -59,6 +59,7 @@ class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
         upgrade_backup: The mark of its latest failed backup before an upgrade that was reported.
         certificate: The mark of its latest expiring certificate that was reported.
         repair: The mark of a scheduler's latest stopped repair that was reported.
+        problems: The entries of a Broker's list of problems that have been reported.
         error: Why the notices of a Broker's namespace cannot be sent.
     """
 
@@ -75,6 +76,7 @@ class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     upgrade_backup: str = ""
     repair: str = ""
     certificate: str = ""
+    problems: tuple[ledger.Record, ...] = ()
     error: str = ""
 
 

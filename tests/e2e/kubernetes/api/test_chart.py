@@ -374,6 +374,7 @@ def test_notice_values_reach_the_operators_settings():
         "clusterName": "prod: eu/1",
         "dashboardUrl": "https://{namespace}.example.com",
         "repeatSeconds": 86400,
+        "brokerProblems": False,
     }
     rendered = objects(chart.render(f"--set-json=notices={json.dumps(values)}"))
     (pod,) = [
@@ -387,6 +388,7 @@ def test_notice_values_reach_the_operators_settings():
     assert parsed.notice_cluster == "prod: eu/1"
     assert parsed.notice_dashboard_url == "https://{namespace}.example.com"
     assert parsed.notice_repeat_seconds == 86400
+    assert not parsed.notice_problems
 
 
 def test_production_values_turn_on_restores_and_notices():

@@ -155,7 +155,9 @@ async def test_step_fails_like_a_handler(broker, tmp_path):
                 if retrying:
                     listed = cli(broker, "job", "list", "--error", "refused", "--all", "-o", "name")
                     assert len(listed.split()) == 2 * len(JOBS)
-                    assert re.search("most attempts are failing.*steps", cli(broker, "doctor"))
+                    assert re.search(
+                        "attempts +Queue steps is (failing|retrying)", cli(broker, "doctor")
+                    )
                 for queue in QUEUES:
                     await app.queue(queue).promote_jobs()
             with pytest.raises(errors.JobFailed, match="ConnectionError: refused"):

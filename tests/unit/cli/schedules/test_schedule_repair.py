@@ -29,7 +29,7 @@ def findings(shell):
     return [
         (one["check"], one["detail"])
         for one in checks
-        if one["status"] == "warning" and one["check"] not in ("workers", "ticks")
+        if one["status"] == "warning" and one["check"] not in ("workers", "ticks", "failed")
     ]
 
 
@@ -48,7 +48,9 @@ def test_doctor_names_a_stopped_repair_until_it_is_dismissed(shell, broker):
     broker.advance(1)
     broker.fail(broker.claim())
     broker.advance(1)
-    assert findings(shell) == [("repairs", "a repair has stopped: digest")]
+    [(check, detail)] = findings(shell)
+    assert check == "repairs"
+    assert detail.startswith("Scheduler digest has a repair that stopped.")
     shell.run("schedule repair digest --cancel")
     assert findings(shell) == []
 
@@ -72,9 +74,9 @@ def test_doctor_names_a_repair_that_makes_its_scheduler_overdue(shell, broker):
     fail_a_tick(broker, concurrency_policy="CONCURRENCY_POLICY_FORBID", overdue_after_ms=90_000)
     shell.run(REPAIR)
     broker.advance(1)
-    assert "repairs" not in dict(findings(shell))
+    assert "overdue" not in str(findings(shell))
     broker.advance(90)
-    assert dict(findings(shell))["repairs"] == "overdue during a repair: digest"
+    assert "Scheduler digest is overdue during a repair" in str(findings(shell))
 
 
 def test_scheduler_shows_what_its_repair_waits_for_and_its_end(shell, broker):

@@ -30,7 +30,9 @@ def test_failed_tick_is_shown_until_it_is_marked_as_done(shell, broker):
     for settle in (broker.fail, broker.complete):
         broker.advance(60)
         settle(broker.claim())
-    assert findings(shell) == [("warning", "not completed: digest (1 failed since 2030-03-17)")]
+    assert findings(shell) == [
+        ("warning", "Scheduler digest has ticks that did not complete. 1 failed since 2030-03-17.")
+    ]
     assert listed_count(shell) == "1"
     assert "Not completed: 1 failed since 2030-03-17" in shell.run("schedule get digest").lines
     shell.run("schedule mark-done digest --from today --to now --yes")
@@ -55,7 +57,9 @@ def test_tick_that_was_skipped_for_lack_of_a_worker_gets_a_warning(shell, broker
     define(broker, concurrency_policy="CONCURRENCY_POLICY_FORBID")
     broker.advance(120)
     broker.complete(broker.claim())
-    assert findings(shell) == [("warning", "not completed: digest (1 skipped since 2030-03-17)")]
+    assert findings(shell) == [
+        ("warning", "Scheduler digest has ticks that did not complete. 1 skipped since 2030-03-17.")
+    ]
 
 
 def test_rare_failure_of_a_frequent_schedule_is_only_mentioned(shell, broker):
@@ -155,7 +159,7 @@ def test_doctor_advises_a_redrive_for_dead_letters(shell, broker):
     broker.call("UpdateQueue", queue="mail", config={"dead_letter_queue": "dead"})
     broker.add_failed()
     text = " ".join(shell.run("doctor").out.split())
-    assert "The jobs in dead are dead letters" in text
+    assert "`anvilmq job redrive --queue dead`" in text
     assert "start a worker" not in text
 
 
@@ -163,7 +167,7 @@ def test_doctor_advises_a_repair_that_includes_the_undone_ticks(shell, broker):
     define(broker)
     broker.advance(60)
     shell.run("job cancel --queue mail --yes")
-    command = "schedule repair NAME --from DATE --include cancelled"
+    command = "schedule repair digest --from 2030-03-17 --include cancelled"
     assert f"`anvilmq {command}`" in " ".join(shell.run("doctor").lines)
     plan = shell.run("schedule repair digest --from today --include cancelled --dry-run")
     assert "would repair 1 tick" in plan.err

@@ -47,7 +47,7 @@ def test_unknown_ticks_are_counted_beside_those_that_the_hold_has_missed(shell, 
     shell.run("admin resume")
     broker.advance(1)
     assert findings(shell) == [
-        ("warning", "not completed: digest (1 missed since 2030-03-17)"),
+        ("warning", "Scheduler digest has ticks that did not complete. 1 missed since 2030-03-17."),
         ("warning", "unknown after the restore: digest (3)"),
     ]
 

@@ -10,10 +10,11 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from yarl import URL
 
+from anvilmq.monitoring.notices.bodies import Format
+from anvilmq.monitoring.notices.delivery import Receiver
 from anvilmq_broker.backup.locations.s3 import S3Location
 from anvilmq_operator import model, proxies
 from anvilmq_operator.clients import receivers
-from anvilmq_operator.plan.notices.notice_bodies import Format
 from anvilmq_operator.render.names import Names
 from anvilmq_operator.render.restore import restore_pod
 from tests.unit.operator_.rendering import rendered
@@ -83,7 +84,7 @@ async def test_notices_use_the_proxy_only_outside_the_cluster(
     harness, server, proxy, host, forwarded
 ):
     sender = receivers.Sender(harness.clock, interval_s=60, proxy=proxy.address)
-    await sender.post(receivers.Receiver(URL(f"http://{host}:{server.port}"), "", Format.TEXT), {})
+    await sender.post(Receiver(URL(f"http://{host}:{server.port}"), "", Format.TEXT), {})
     assert proxy.hosts == forwarded
 
 

@@ -4,6 +4,7 @@ threats to it.
 
 import msgspec
 
+from anvilmq.monitoring.notices.bodies import Format
 from anvilmq_operator import model
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_proto.v1 import system_service_pb2 as pb
@@ -25,9 +26,7 @@ def new_notices(cluster, record=None):
     ]
     for change in changes:
         record = msgspec.structs.replace(record, **change.updates)
-    text = notice_bodies.body(notice_bodies.Notice("shop", changes, {}), notice_bodies.Format.TEXT)[
-        "text"
-    ]
+    text = notice_bodies.body(notice_bodies.Notice("shop", changes, {}), Format.TEXT)["text"]
     return [line.partition(" Run ")[0] for line in text.splitlines()[1:]], record
 
 

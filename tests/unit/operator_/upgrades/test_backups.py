@@ -5,6 +5,7 @@ import json
 import pytest
 
 from anvilmq import errors
+from anvilmq.monitoring.notices.bodies import Format
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.upgrades import upgrade_backups
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
@@ -59,7 +60,7 @@ def new_notices(fleet, **reported):
     record = notices.Record(**reported)
     news = [notices.change_of(topic, subject, record, situation) for topic in notices.Topic]
     notice = notice_bodies.Notice("alpha", [change for change in news if change], {})
-    text = notice_bodies.body(notice, notice_bodies.Format.TEXT)["text"]
+    text = notice_bodies.body(notice, Format.TEXT)["text"]
     return [line.partition(" Run ")[0] for line in text.splitlines()[1:]]
 
 

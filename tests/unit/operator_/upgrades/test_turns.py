@@ -5,6 +5,7 @@ import json
 import random
 
 from anvilmq._transport import versions
+from anvilmq.monitoring.notices.bodies import Format
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_operator.render.names import CLAIM
@@ -131,9 +132,7 @@ async def test_failure_causes_one_notice(fleet):
     situation = notices.Situation(subject, fleet.harness.clock.wall_ms(), 300_000, 0)
 
     change = notices.change_of(notices.Topic.UPGRADE, subject, notices.Record(), situation)
-    text = notice_bodies.body(
-        notice_bodies.Notice("alpha", [change], {}), notice_bodies.Format.TEXT
-    )["text"]
+    text = notice_bodies.body(notice_bodies.Notice("alpha", [change], {}), Format.TEXT)["text"]
     assert text.endswith(
         "Broker `default` has failed its upgrade (UpgradeFailed). "
         f"The broker did not become ready with {BAD} during its rollout, so no other broker is upgraded. "

@@ -1,0 +1,60 @@
+"""Summarizes the jobs that have recently failed in each queue."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.messages.queues import FailureSource, QueueRecord
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_common.jobs import RECENT_FAILURE_MS
+
+_JOBS_PER_QUERY: Final = 3_000
+_MIN_JOBS_PER_QUEUE: Final = 3
+_MAX_JOBS_PER_QUEUE: Final = 200
+
+
+def add_to(
+    cache: Cache, db: Database, records: list[QueueRecord], now_ms: int
+) -> list[QueueRecord]:
+    """Return the records, with `recent_failures` set for each queue that has failed jobs."""
+    queue_ids = {
+        record.name: cache.queues[record.name].id
+        for record in records
+        if record.counts[State.FAILED]
+    }
+    if not queue_ids:
+        return records
+    sources = _sources(db, list(queue_ids.values()), now_ms - RECENT_FAILURE_MS)
+    return [
+        replace(record, recent_failures=tuple(sources[queue_ids[record.name]]))
+        if record.name in queue_ids
+        else record
+        for record in records
+    ]
+
+
+def _sources(
+    db: Database, queue_ids: list[int], after_ms: int
+) -> defaultdict[int, list[FailureSource]]:
+    share = _JOBS_PER_QUERY // len(queue_ids)
+    limit = max(_MIN_JOBS_PER_QUEUE, min(share, _MAX_JOBS_PER_QUEUE))
+    numbers = [
+        int(number)
+        for (listed,) in db.run_each("recently_failed_jobs", queue_ids, after_ms, limit)
+        if listed
+        for number in listed.split(",")
+    ]
+    sources: defaultdict[int, list[FailureSource]] = defaultdict(list)
+    if not numbers:
+        return sources
+    for row in db.run_each("failure_sources", numbers):
+        queue_id, scheduler, template, is_direct, first_at_ms, last_at_ms = row
+        sources[queue_id].append(
+            FailureSource(scheduler or "", template or "", bool(is_direct), first_at_ms, last_at_ms)
+        )
+    return sources

@@ -1,0 +1,1 @@
+"""Decides when a problem is news, words it, and posts it to a receiver."""

@@ -1,0 +1,1 @@
+"""Reads a broker's state, and decides what is wrong with it."""
