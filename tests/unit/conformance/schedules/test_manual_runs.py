@@ -27,7 +27,7 @@ from anvilmq_broker.domain.messages.tick_history import (
     TickSource,
 )
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import localtime
+from anvilmq_broker.domain.schedules import localtime, timings
 from anvilmq_broker.domain.state import Concurrency
 from tests.support import graphs
 from tests.support.bundles import QUEUE, complete, fail, new_job
@@ -576,6 +576,7 @@ def test_run_starts_although_the_time_zone_of_a_scheduler_is_missing(billing, mo
     with monkeypatch.context() as patch:
         patch.setattr(localtime, "available_timezones", lambda: frozenset({"Etc/UTC"}))
         localtime.refresh_zone_names()
+        timings.clear_cache()  # An earlier test may have parsed the same schedule.
         billing.edit(time_zone="Europe/Berlin")
         billing.run_template(run_time_ms=at(2, 2))
     localtime.refresh_zone_names()
