@@ -20,6 +20,19 @@ SAFE_TO_IGNORE = {
     "Wait.arguments_hash",
     # The list of problems asks the previous release for the details of its queues instead.
     "ListQueuesRequest.include_failures",
+    # The previous release does not check a confirmation again, and acts as it always has.
+    "RetryJobRequest.confirmed",
+    "RedriveJobRequest.confirmed",
+    "RetryFlowRequest.confirmed",
+    "TriggerSchedulerRequest.confirmed",
+    "RunFlowTemplateRequest.confirmed",
+    "ResumeGroupRequest.confirmed",
+    "Confirmation.warnings",
+    "Confirmation.later_steps",
+    "Confirmation.date",
+    "Confirmation.shown_at_ms",
+    "ResumeGroupRequest.Blocks.paused",
+    "ResumeGroupRequest.Blocks.halted_by_job_id",
     # The previous release keeps no old failures.
     "RetryJobsRequest.include_old",
     "RedriveJobsRequest.include_old",

@@ -10,13 +10,17 @@ import httpx
 from anvilmq._transport.channel import Channel
 from anvilmq._transport.settings import Settings
 from anvilmq.admin import Admin
+from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
+from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_common.tokens_file import SCOPES
 from anvilmq_dashboard import server
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
 from anvilmq_proto.v1.queue_service_pb2 import GetQueueRequest
 from tests.e2e.grpc.serving import serving
 from tests.support import schedule_year
+from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.sample_shop import Shop
 
 GRANTS = {
@@ -41,11 +45,11 @@ class Site(Shop):
     async def sign_in(self, user="admin", **options):
         return await self.http.post("/login", data={"token": f"{user}-token"}, **options)
 
-    async def submit_despite_warnings(self, path, form):
-        """Submit a form that first responds with warnings, and submit it again."""
-        page = (await self.http.post(path, data=form)).text
-        [warnings] = re.findall(r'name="seen_warnings" value="([^"]+)"', page)
-        return await self.http.post(path, data=form | {"seen_warnings": unescape(warnings)})
+    async def answer(self, path, form=None):
+        """Submit an action, and confirm the question with which it responds."""
+        question = await self.http.post(path, data=form)
+        *_, url = re.findall(r'action="([^"]+confirmed=[^"]+)"', question.text)
+        return await self.http.post(unescape(url), data=form)
 
     async def read(self, path):
         response = await self.http.get(path)
@@ -109,6 +113,17 @@ async def running_site(log_url="", **broker_options):
 async def site_with_history(days):
     """Run a signed-in dashboard whose schedulers have that many days of history."""
     engine, clock = schedule_year.engine_after(days)
+    async with running_site(engine=engine, clock=clock) as site:
+        site.engine = engine
+        await site.sign_in()
+        yield site
+
+
+@asynccontextmanager
+async def empty_site():
+    """Run a signed-in dashboard and an empty broker, whose manual clock starts as a history's."""
+    clock = FakeClock(schedule_year.END_MS)
+    engine = InprocEngine(MemoryStore(rng=SeededRandom()), clock, held=True)
     async with running_site(engine=engine, clock=clock) as site:
         site.engine = engine
         await site.sign_in()

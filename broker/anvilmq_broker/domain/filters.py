@@ -8,12 +8,13 @@ from typing import Final, Protocol
 import msgspec
 
 from anvilmq_broker.domain.client_ids import unscoped
-from anvilmq_broker.domain.jobs.error_patterns import group_of, pattern_of
+from anvilmq_broker.domain.jobs.error_patterns import group_of, message_of, pattern_of
 from anvilmq_broker.domain.jobs.view import (
     Listed,
     effective_state,
     reported_state,
 )
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import ListFlows
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner
@@ -78,7 +79,9 @@ def matches(
         and query.finish_reason in (0, job.finish_reason)
         and query.scheduler in ("", job.scheduler)
         and query.flow in (None, job.flow)
+        and (not query.jobs or JobRef(job.number, job.created_ms) in query.jobs)
         and _in_time_range(query, job)
+        and (not query.before_ms or _entered_at_ms(query, job) < query.before_ms)
         and (not query.labels or query.labels.items() <= (labels or {}).items())
         and query.group_id in ("", job.group_id)
         and query.custom_id in ("", job.custom_id)
@@ -135,6 +138,15 @@ def _in_time_range(query: JobFilter, job: Listed) -> bool:
     )
 
 
+def _entered_at_ms(query: JobFilter, job: Listed) -> int:
+    """Return when a job was added, finished or, unless delayed jobs match too, became due."""
+    if job.terminal:
+        return job.finished_at_ms
+    if State.DELAYED in query.states:
+        return job.created_ms
+    return max(job.created_ms, job.run_at_ms)
+
+
 def _matches_error(query: JobFilter, job: Listed, error: str) -> bool:
     if query.retrying and (not error or job.terminal):
         return False
@@ -142,7 +154,9 @@ def _matches_error(query: JobFilter, job: Listed, error: str) -> bool:
 
 
 def matches_error(query: JobFilter, job_name: str, error: str) -> bool:
-    """Return whether an error meets the filter's `error` and `error_group`."""
+    """Return whether an error meets the filter's `error`, `error_group` and `error_message`."""
+    if query.error_message and query.error_message != message_of(error):
+        return False
     if query.error not in error:
         return False
     if not query.error_group:

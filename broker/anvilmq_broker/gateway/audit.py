@@ -39,7 +39,7 @@ _AUDITED: Final = _NEVER_LIMITED | frozenset(
 PATHS: Final = frozenset(path for path in METHODS if path.rpartition("/")[2] in _AUDITED)
 """The RPCs that are audited. A test lists the others, so that each new RPC needs a decision."""
 _IDENTIFIERS: Final = frozenset(
-    """job_id flow_id queue name group_id template scheduler step worker_id custom_id custom_ids deduplication_id
+    """job_id flow_id queue name group_id template scheduler step worker_id custom_id custom_ids job_ids deduplication_id
     idempotency_key labels error_group label version dead_letter_queue dead_letter_job failed_in
     done_step done_steps""".split()
 )

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
 from anvilmq.tooling.action_pages import ActionPages, ActionResult, Request
+from anvilmq.tooling.confirmations import Targets
 from anvilmq_cli import exits
 from anvilmq_cli.output.printer import Format
 from anvilmq_cli.output.progress import Progress
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -80,9 +82,11 @@ class Report:
                 )
             raise
 
-    async def run(self, admin: Admin, request: Request, total: int) -> None:
+    async def run(
+        self, admin: Admin, request: Request, total: int, job_ids: Sequence[str] | None = None
+    ) -> None:
         """Send the request until the broker has processed every matching job."""
-        pages = ActionPages(request)
+        pages = ActionPages(request, job_ids=job_ids)
         # The cancel action has no SKIPPED outcome. The broker skips a job only if its worker was
         # already asked to stop, so count such jobs as "signalled" (asked to stop).
         skipped = SKIPPED if SKIPPED in self._outcomes else "signalled"
@@ -139,14 +143,28 @@ class Report:
         )
 
 
-async def count_matches(cli: Cli, admin: Admin, request: Request) -> int:
+async def select(cli: Cli, admin: Admin, request: Request) -> Targets:
+    """Fix the jobs that a question is about, so that its answer applies to no others."""
+    targets = Targets(request, await admin.get_server_info(GetServerInfoRequest()))
+    while targets.more:
+        await targets.send(admin)
+    if not targets.is_exact:
+        cli.terminal.note("an older job that starts to match before you answer is included too")
+    return targets
+
+
+async def count_matches(
+    cli: Cli, admin: Admin, request: Request, job_ids: Sequence[str] | None = None
+) -> int:
     """Count the jobs that a request selects, without changing them."""
-    return (await preview(cli, admin, request)).processed
+    return (await preview(cli, admin, request, job_ids)).processed
 
 
-async def preview(cli: Cli, admin: Admin, request: Request) -> ActionResult:
+async def preview(
+    cli: Cli, admin: Admin, request: Request, job_ids: Sequence[str] | None = None
+) -> ActionResult:
     """Return what a request would do."""
-    pages = ActionPages(request, dry_run=True)
+    pages = ActionPages(request, dry_run=True, job_ids=job_ids)
     await pages.send(admin)
     if pages.more:
         with Progress(cli.terminal, cli.clock, "count", unit="jobs", total=None) as progress:

@@ -17,6 +17,7 @@ from anvilmq_cli.input.options import (
     File,
     SkipCompensation,
     Wait,
+    Yes,
     argument,
     option,
 )
@@ -194,15 +195,18 @@ async def run(
             "Time zone of $(run.date), and of --at if it has no UTC offset. Defaults to UTC.",
         ),
     ] = None,
+    yes: Yes = False,
     dry_run: DryRun = False,
     wait: Wait = False,
 ) -> int:
     """Start a flow from a template and print its ID.
 
+    On a terminal, the command asks first if the run may repeat the work of a scheduler's tick.
+
     \b
     anvilmq flow run import-catalogue -p bucket=s3://drop -p day=2026-11-30 -p parts=8 --wait
     """
-    from anvilmq_cli.calls import template_parameters
+    from anvilmq_cli.calls import consent, template_parameters
     from anvilmq_cli.flows import template_values
 
     headers = values.pairs("--header", header)
@@ -221,7 +225,12 @@ async def run(
             time_zone=time_zone,
         )
         with template_values.errors_named_by_flag(param, params):
-            response = await admin.run_flow_template(request)
+            if dry_run or yes or not cli.terminal.stdin.isatty():
+                response = await admin.run_flow_template(request)
+            else:
+                response = await consent.start_run(
+                    cli.terminal, admin, admin.run_flow_template, request, time_zone or "UTC"
+                )
         for warning in response.warnings:
             cli.terminal.error(f"warning: {warning}")
         if dry_run:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
@@ -109,29 +108,31 @@ async def retry(
         if len(distinct_ids) > 1:
             return await _retry_several(cli, admin, distinct_ids, options)
         (flow_id,) = distinct_ids
-        await _confirm_warnings(cli, admin, flow_id, options)
-        _print_response(cli, await _send(admin, flow_id, options), flow_id, options)
+        confirmed = await _confirm_warnings(cli, admin, flow_id, options)
+        _print_response(cli, await _send(admin, flow_id, options, confirmed), flow_id, options)
     return exits.SUCCESS
 
 
-async def _confirm_warnings(cli: Cli, admin: Admin, flow_id: str, options: _Options) -> None:
+async def _confirm_warnings(
+    cli: Cli, admin: Admin, flow_id: str, options: _Options
+) -> pb.types.Confirmation | None:
     """Ask a terminal about the warnings of a flow's retry. Raises CommandExit if it declines."""
     from anvilmq.tooling import retry_consent
     from anvilmq_cli.calls import consent
 
     if options.dry_run or options.force:
-        return
+        return None
     accepts = consent.of_user(cli.terminal, [retry_consent.COMPLETED], may_ask=False)
-
-    async def fetch_warnings() -> Sequence[str]:
-        plan = await _send(admin, flow_id, options._replace(dry_run=True, accepts=accepts))
-        return plan.warnings
-
-    if not await consent.to_warnings(cli.terminal, f"flow {flow_id}", fetch_warnings):
+    preview = partial(_send, admin, flow_id, options._replace(dry_run=True, accepts=accepts))
+    accepted = await consent.to_warnings(cli.terminal, {flow_id: preview}, "flow")
+    if flow_id not in accepted:
         raise exits.CommandExit(exits.CONFLICT, "the flow was not retried")
+    return accepted[flow_id]
 
 
-async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
+async def _send(
+    admin: Admin, flow_id: str, options: _Options, confirmed: pb.types.Confirmation | None = None
+) -> _Response:
     """Retry one flow, or fetch its plan in a dry run."""
     from anvilmq.tooling import retry_consent, retry_plans
     from anvilmq_cli.input import step_lookup
@@ -146,6 +147,8 @@ async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
         request = pb.job.RetryJobRequest(job_id=step_lookup.to_retry(root, options.first_step))
     request.reset_attempts = options.reset_attempts
     request.force = options.force
+    if confirmed is not None:
+        request.confirmed.CopyFrom(confirmed)
     if options.dry_run:
         return await retry_consent.send(partial(retry_plans.fetch, admin), request, options.accepts)
     if isinstance(request, pb.job.RetryJobRequest):
@@ -162,6 +165,7 @@ async def _retry_several(cli: Cli, admin: Admin, flow_ids: list[str], options: _
         errors.FailedPrecondition,
         errors.InvalidArgument,
         errors.PermissionDenied,
+        errors.RevisionMismatch,
     )
     is_document = not cli.printer.format.is_table and cli.printer.format is not Format.NAME
     documents = {}
@@ -169,8 +173,8 @@ async def _retry_several(cli: Cli, admin: Admin, flow_ids: list[str], options: _
     try:
         for flow_id in flow_ids:
             try:
-                await _confirm_warnings(cli, admin, flow_id, options)
-                response = await _send(admin, flow_id, options)
+                confirmed = await _confirm_warnings(cli, admin, flow_id, options)
+                response = await _send(admin, flow_id, options, confirmed)
             except errors_of_one_flow as error:
                 cli.terminal.error(f"error: skipped flow {flow_id}: {describe_error(error)}")
                 codes.append(exits.for_error(error))

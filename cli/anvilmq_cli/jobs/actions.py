@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import job_reasons, retry_consent, retry_plans
+from anvilmq.tooling import confirmations, job_reasons, retry_consent, retry_plans
 from anvilmq.tooling.action_pages import ActionResult, FilterRequest
 from anvilmq.tooling.flow_steps import RUNNING_STATES
 from anvilmq_cli import exits
@@ -29,6 +29,7 @@ from anvilmq_cli.calls.bulk_actions import (
     count_matches,
     count_text,
     preview,
+    select,
 )
 from anvilmq_cli.calls.paging import fetch_all, pages
 from anvilmq_cli.jobs import filters
@@ -60,7 +61,12 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.job_service_pb2 import RedriveJobResponse, RetryJobResponse
 
 CONCURRENCY: Final = 16
-_REFUSALS: Final = (errors.FailedPrecondition, errors.AlreadyExists, errors.QueueFull)
+_REFUSALS: Final = (
+    errors.FailedPrecondition,
+    errors.AlreadyExists,
+    errors.QueueFull,
+    errors.RevisionMismatch,
+)
 """The errors that skip one job, and let the command continue."""
 
 
@@ -70,31 +76,34 @@ class Action(NamedTuple):
     Attributes:
         outcomes: Display text for each possible outcome, starting with the successful one.
         states: States to match when --state is not set.
-        act: Processes one job and returns the outcome and the number of jobs affected.
+        act: Processes one job, given the warnings that the user has accepted, if any. It returns
+            the outcome and the number of jobs affected.
         request: Builds the request that lets the broker process all matching jobs, if the action
             takes filters.
         children_first: Whether a job in a flow must be processed after its descendants.
         oldest_first: Whether the jobs must be processed in order. A child's dead letter is older
             than its parent's, and a parent that is redriven first does not wait for the child.
         plan: Describes what the action would do to one job, or raises the error that it would.
-        warnings: Returns the warnings that the action would have for one job.
+        preview: Returns the dry run for one job, with its warnings.
     """
 
     name: str
     outcomes: Mapping[str, str]
     states: Sequence[types.JobState]
-    act: Callable[[Admin, str], Awaitable[tuple[str, int]]]
+    act: Callable[[Admin, str, types.Confirmation | None], Awaitable[tuple[str, int]]]
     request: Callable[..., FilterRequest] | None = None
     children_first: bool = False
     oldest_first: bool = False
     plan: Callable[[Admin, str], Awaitable[str]] | None = None
-    warnings: Callable[[Admin, str], Awaitable[Sequence[str]]] | None = None
+    preview: Callable[[Admin, str], Awaitable[consent.Preview]] | None = None
 
 
 def cancel(reason: str, *, force: bool = False, warn: Callable[[str], None]) -> Action:
     """Return the action that cancels jobs."""
 
-    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+    async def act(
+        admin: Admin, job_id: str, _confirmed: types.Confirmation | None
+    ) -> tuple[str, int]:
         """Cancel one job, and return its outcome and the number of jobs affected."""
         response = await admin.cancel_job(
             CancelJobRequest(job_id=job_id, reason=reason, force=force)
@@ -145,19 +154,21 @@ def retry(
         _pass_on_warnings(response, job_id, warn)
         return _describe_plan(response)
 
-    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+    async def act(
+        admin: Admin, job_id: str, confirmed: types.Confirmation | None
+    ) -> tuple[str, int]:
         """Retry one job and pass on its warnings, and return its outcome and the number of jobs
         affected.
         """
-        request = new_request(job_id=job_id, force=force)
+        request = new_request(job_id=job_id, force=force, confirmed=confirmed)
         response = await retry_consent.send(admin.retry_job, request, accepts)
         if response.pinned_templates:
             warn(f"job {job_id}: {job_reasons.repinned(response.pinned_templates)}")
         _pass_on_warnings(response, job_id, warn)
         return "retried", 1
 
-    async def warnings(admin: Admin, job_id: str) -> Sequence[str]:
-        return (await retry_plans.fetch(admin, new_request(job_id=job_id))).warnings
+    async def dry_run(admin: Admin, job_id: str) -> consent.Preview:
+        return await retry_plans.fetch(admin, new_request(job_id=job_id))
 
     outcomes = {"retried": "retried", SKIPPED: "skipped"}
     request = partial(
@@ -169,7 +180,7 @@ def retry(
     )
     states = (types.JOB_STATE_FAILED,)
     return Action(
-        "retry", outcomes, states, act, request, children_first=True, plan=plan, warnings=warnings
+        "retry", outcomes, states, act, request, children_first=True, plan=plan, preview=dry_run
     )
 
 
@@ -190,11 +201,13 @@ def redrive(
     queue.
     """
 
-    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+    async def act(
+        admin: Admin, job_id: str, confirmed: types.Confirmation | None
+    ) -> tuple[str, int]:
         """Redrive one dead letter and pass on its warnings, and return its outcome and the number
         of jobs affected.
         """
-        request = RedriveJobRequest(job_id=job_id, force=force)
+        request = RedriveJobRequest(job_id=job_id, force=force, confirmed=confirmed)
         response = await retry_consent.send(admin.redrive_job, request, accepts)
         _pass_on_warnings(response, response.job_id, warn)
         return ALREADY_RETRIED if response.already_retried else "redriven", 1
@@ -207,8 +220,8 @@ def redrive(
             return "its job has already been retried, so the dead letter would only be deleted"
         return f"its job would be sent back to {response.queue}"
 
-    async def warnings(admin: Admin, job_id: str) -> Sequence[str]:
-        return (await admin.redrive_job(RedriveJobRequest(job_id=job_id, dry_run=True))).warnings
+    async def dry_run(admin: Admin, job_id: str) -> consent.Preview:
+        return await admin.redrive_job(RedriveJobRequest(job_id=job_id, dry_run=True))
 
     outcomes = {"redriven": "sent back", ALREADY_RETRIED: "already retried", SKIPPED: "skipped"}
     letter_states = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED, types.JOB_STATE_FAILED)
@@ -227,7 +240,7 @@ def redrive(
         request,
         oldest_first=True,
         plan=plan,
-        warnings=warnings,
+        preview=dry_run,
     )
 
 
@@ -256,7 +269,9 @@ def _describe_plan(plan: PlanRetryResponse) -> str:
 def promote(*, include_sleeping: bool) -> Action:
     """Return the action that makes delayed jobs due now."""
 
-    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+    async def act(
+        admin: Admin, job_id: str, _confirmed: types.Confirmation | None
+    ) -> tuple[str, int]:
         """Make one delayed job due now, and return its outcome and the number of jobs affected."""
         if not include_sleeping:
             wait = (await admin.get_job(GetJobRequest(job_id=job_id))).job.wait
@@ -284,7 +299,9 @@ def promote(*, include_sleeping: bool) -> Action:
 def continue_held() -> Action:
     """Return the action that lets held jobs run without reaching their saved work."""
 
-    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+    async def act(
+        admin: Admin, job_id: str, _confirmed: types.Confirmation | None
+    ) -> tuple[str, int]:
         await admin.promote_job(PromoteJobRequest(job_id=job_id, continue_held=True))
         return "continued", 1
 
@@ -297,7 +314,9 @@ def remove(*, force: bool) -> Action:
     them.
     """
 
-    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+    async def act(
+        admin: Admin, job_id: str, _confirmed: types.Confirmation | None
+    ) -> tuple[str, int]:
         response = await admin.delete_job(DeleteJobRequest(job_id=job_id, force=force))
         return "removed", response.deleted_count
 
@@ -322,6 +341,8 @@ class ActionRunner:
         self._missing = 0
         self._reported_reasons: set[str] = set()
         self._preview = ActionResult()
+        self._job_ids: list[str] | None = None
+        self._confirmed: types.Confirmation | None = None
 
     async def by_id(self, job_ids: Iterable[str], *, ask: bool, dry_run: bool) -> int:
         """Process the given jobs and return the exit code. Missing and skipped jobs do not stop the
@@ -349,16 +370,15 @@ class ActionRunner:
 
     async def _confirm_warnings(self, job_ids: list[str]) -> list[str]:
         """Ask a terminal about each job that has warnings, and return the jobs to process."""
-        if self._action.warnings is None:
+        if self._action.preview is None:
             return job_ids
-        confirmed = []
-        for job_id in job_ids:
-            fetch_warnings = partial(self._action.warnings, self._admin, job_id)
-            if await consent.to_warnings(self._cli.terminal, f"job {job_id}", fetch_warnings):
-                confirmed.append(job_id)
-            else:
-                self._report.counts[SKIPPED] += 1
-        return confirmed
+        previews = {one: partial(self._action.preview, self._admin, one) for one in job_ids}
+        accepted = await consent.to_warnings(self._cli.terminal, previews, "job")
+        self._report.counts[SKIPPED] += len(job_ids) - len(accepted)
+        if len(accepted) == 1:
+            # With several jobs, the retry of one can add a warning to the next.
+            (self._confirmed,) = accepted.values()
+        return list(accepted)
 
     async def _print_plans(self, job_ids: list[str]) -> int:
         """Print what the action would do to each job, if it can tell, and return the number that it
@@ -387,17 +407,34 @@ class ActionRunner:
             job_filter.states.extend(self._action.states)
         assert self._action.request is not None
         request = self._action.request(filter=job_filter, all_queues=not job_filter.queue)
-        count = await self._preview_skips(request, dry_run=dry_run) or await self._count_on_broker(
-            request
-        )
-        if dry_run or ask:
-            self._print_warnings()
+        if ask and not dry_run and self._cli.terminal.stdin.isatty():
+            targets = await select(self._cli, self._admin, request)
+            assert isinstance(targets.request, FilterRequest)
+            request = targets.request
+            self._job_ids = targets.job_ids
+        while True:
+            count = await self._preview_skips(request, dry_run=dry_run)
+            count = count or await self._count_on_broker(request)
+            if dry_run or ask:
+                self._print_warnings()
+            total, is_capped = (count, False) if count is not None else await self._count(request)
+            skipped = self._preview.skipped
+            if not self._confirm(total, skipped, ask=ask, dry_run=dry_run, is_capped=is_capped):
+                return exits.SUCCESS
+            if not (ask and await self._does_more(request)):
+                break
+            self._cli.terminal.note(consent.CHANGED)
         if count is None:
-            return await self._one_by_one(request, ask=ask, dry_run=dry_run)
-        if not self._confirm(count, self._preview.skipped, ask=ask, dry_run=dry_run):
-            return exits.SUCCESS
-        await self._report.run(self._admin, request, count)
+            return await self._one_by_one(request, None if is_capped else total)
+        await self._report.run(self._admin, request, count, self._job_ids)
         return self._report.finish()
+
+    async def _does_more(self, request: FilterRequest) -> bool:
+        """Return whether a retry or redrive would now go beyond its preview."""
+        if not self._preview.processed:
+            return False
+        current = await preview(self._cli, self._admin, request, self._job_ids)
+        return confirmations.does_more(current, self._preview)
 
     def _confirm(
         self, matches: int, skipped: int, *, ask: bool, dry_run: bool, is_capped: bool = False
@@ -421,7 +458,7 @@ class ActionRunner:
         if not isinstance(request, RetryJobsRequest | RedriveJobsRequest):
             return None
         try:
-            result = await preview(self._cli, self._admin, request)
+            result = await preview(self._cli, self._admin, request, self._job_ids)
         except errors.PermissionDenied:
             return None
         if result.compensated:
@@ -478,7 +515,7 @@ class ActionRunner:
         if isinstance(request, RedriveJobsRequest) and request.failed_in:
             # Only the broker can apply `failed_in`, because ListJobs has no such filter. Never fall
             # back to processing these jobs one by one.
-            return await count_matches(self._cli, self._admin, request)
+            return await count_matches(self._cli, self._admin, request, self._job_ids)
         if self._cli.printer.format is Format.NAME:
             return None  # This format prints each job's ID.
         is_unforced_delete = isinstance(request, DeleteJobsRequest) and not request.force
@@ -487,22 +524,23 @@ class ActionRunner:
             # Process the jobs one by one, so that each active job is reported as skipped.
             return None
         try:
-            return await count_matches(self._cli, self._admin, request)
+            return await count_matches(self._cli, self._admin, request, self._job_ids)
         except errors.PermissionDenied:
             return None
 
-    async def _one_by_one(self, by_filter: FilterRequest, *, ask: bool, dry_run: bool) -> int:
-        """Confirm the action, apply it to each matching job, and return the exit code."""
+    async def _count(self, request: FilterRequest) -> tuple[int, bool]:
+        """Count the jobs to process one by one, and return whether there are more than that."""
+        if self._preview.runs or self._preview.skipped:
+            return self._preview.processed, False
+        if self._job_ids is not None:
+            return len(self._job_ids), False
+        page = await self._admin.list_jobs(ListJobsRequest(filter=request.filter, page_size=1))
+        return page.total, page.total_is_capped
+
+    async def _one_by_one(self, by_filter: FilterRequest, total: int | None) -> int:
+        """Apply the action to each matching job, and return the exit code."""
         job_filter = by_filter.filter
-        first_page = await self._admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=1))
-        is_capped = first_page.total_is_capped
-        count = first_page.total
         skipped = self._preview.skipped
-        if self._preview.runs or skipped:
-            count = self._preview.processed
-            is_capped = False
-        if not self._confirm(count, skipped, ask=ask, dry_run=dry_run, is_capped=is_capped):
-            return exits.SUCCESS
         is_ordered = self._action.oldest_first or (
             isinstance(by_filter, RetryJobsRequest) and by_filter.include_overtaken
         )
@@ -520,9 +558,11 @@ class ActionRunner:
         # Paging from newest to oldest terminates even while jobs are being added. It also lists
         # children before their parents.
         request = ListJobsRequest(filter=job_filter)
-        with self._report.progress(None if is_capped else first_page.total) as progress:
+        shown = None if self._job_ids is None else set(self._job_ids)
+        with self._report.progress(total) as progress:
             async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None):
                 jobs = [job for job in page.jobs if job.flow_id not in graph_flows]
+                jobs = [job for job in jobs if shown is None or job.job_id in shown]
                 batches: Iterable[Sequence[types.Job]] = [jobs]
                 if self._action.children_first:
                     batches = _children_first_batches(jobs)
@@ -534,7 +574,7 @@ class ActionRunner:
     async def _process_on_broker(self, request: FilterRequest) -> None:
         """Let the broker apply a filter, and print the IDs of the matching jobs that it changed."""
         before = await self._finish_times(request.filter)
-        await self._report.run(self._admin, request, len(before))
+        await self._report.run(self._admin, request, len(before), self._job_ids)
         after = await self._finish_times(request.filter)
         for job_id, finished_at_ms in before.items():
             if after.get(job_id) != finished_at_ms:
@@ -566,7 +606,7 @@ class ActionRunner:
         With `report_all`, every missing or refused job gets its own error message.
         """
         try:
-            outcome, count = await self._action.act(self._admin, job_id)
+            outcome, count = await self._action.act(self._admin, job_id, self._confirmed)
         except errors.JobNotFound as error:
             self._missing += 1
             if report_all:

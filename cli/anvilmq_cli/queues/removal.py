@@ -10,7 +10,7 @@ from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import DryRun, QueueName, Yes, option
 
 if TYPE_CHECKING:
-    from anvilmq.tooling.action_pages import QueueRequest
+    from anvilmq.tooling.action_pages import Request
 
 
 async def drain(
@@ -114,6 +114,8 @@ async def obliterate(
             cli.terminal.note(f"{contents} would be removed")
             return exits.SUCCESS
         if not confirm:
+            if cli.terminal.stdin.isatty():
+                cli.terminal.note("jobs that are added before you answer are removed too")
             confirm = cli.terminal.ask(
                 f"Remove {contents}?", "Type its name:", f"--confirm {queue}"
             )
@@ -123,11 +125,13 @@ async def obliterate(
     return report.finish()
 
 
-async def _remove(cli: Cli, request: QueueRequest, *, ask: bool, dry_run: bool) -> int:
-    from anvilmq_cli.calls.bulk_actions import REMOVAL_OUTCOMES, Report, count_matches
+async def _remove(cli: Cli, request: Request, *, ask: bool, dry_run: bool) -> int:
+    from anvilmq_cli.calls.bulk_actions import REMOVAL_OUTCOMES, Report, count_matches, select
 
     report = Report(cli, "remove", REMOVAL_OUTCOMES)
     async with cli.admin() as admin:
+        if ask and not dry_run and cli.terminal.stdin.isatty():
+            request = (await select(cli, admin, request)).request
         count = await count_matches(cli, admin, request)
         if report.confirm(count, ask=ask, dry_run=dry_run):
             await report.run(admin, request, count)

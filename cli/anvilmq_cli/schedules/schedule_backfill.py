@@ -7,9 +7,10 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
-from anvilmq.tooling import backfilling
+from anvilmq.tooling import backfilling, run_times
 from anvilmq.tooling.backfilling import Backfill, BackfillRun
 from anvilmq_cli import exits
+from anvilmq_cli.calls import consent
 from anvilmq_cli.calls.retrying import Retrier
 from anvilmq_cli.calls.waiting import Waiter
 from anvilmq_cli.input import times
@@ -17,7 +18,12 @@ from anvilmq_cli.output import tables
 from anvilmq_cli.output.printer import Format
 from anvilmq_cli.output.progress import Progress
 from anvilmq_cli.output.tables import Column
-from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import (
+    GetSchedulerRequest,
+    Scheduler,
+    TriggerSchedulerRequest,
+    TriggerSchedulerResponse,
+)
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -29,7 +35,9 @@ _REPAIRABLE: Final = ("failed", "missed", "skipped")
 _COLUMNS: Final = (
     Column[BackfillRun]("SCHEDULED", lambda run: run.tick_at.isoformat()),
     Column[BackfillRun]("RUN", lambda run: run.id),
-    Column[BackfillRun]("STATE", lambda run: run.state),
+    Column[BackfillRun](
+        "STATE", lambda run: "existing" if run.existing and not run.id else run.state
+    ),
 )
 _OUTCOME_COLUMN: Final = Column[BackfillRun]("EARLIER OUTCOME", lambda run: run.earlier_outcome)
 
@@ -72,17 +80,19 @@ async def run(
             raise exits.CommandExit(
                 exits.FAILED, f"error: {name} has no scheduled times in this range{hint}"
             )
-        previewed = await backfilling.with_outcomes(admin.list_ticks, name, runs)
-        previewed = await backfilling.with_inputs(
-            admin.trigger_scheduler, response.scheduler, previewed
-        )
+        previewed = await backfill.preview(admin, response.scheduler, runs)
         _check_inputs(cli, previewed, is_refused=not (force or dry_run))
         _suggest_repair(cli, name, previewed, start, end, schedule.time_zone)
         _announce_or_confirm(cli, name, previewed, dry_run=dry_run, ask=ask)
         if dry_run:
             runs = previewed
+        elif ask:
+            risks = await _confirm_changes(
+                cli, admin, response.scheduler, backfill, previewed, force=force
+            )
+            runs = await _execute(cli, admin, backfill, runs, risks)
         else:
-            runs = await _execute(cli, admin, backfill, runs)
+            runs = await _execute(cli, admin, backfill, runs, None)
     _print_runs(cli, runs)
     if not dry_run:
         _print_summary(cli, runs)
@@ -102,6 +112,26 @@ def _check_inputs(cli: Cli, runs: list[BackfillRun], *, is_refused: bool) -> Non
     if is_refused:
         raise exits.CommandExit(exits.CONFLICT, f"error: {problem} To start anyway, use --force.")
     cli.terminal.error(f"warning: {problem}")
+
+
+async def _confirm_changes(
+    cli: Cli,
+    admin: Admin,
+    scheduler: Scheduler,
+    backfill: Backfill,
+    shown: list[BackfillRun],
+    *,
+    force: bool,
+) -> frozenset[str]:
+    """Ask again while the runs have a risk that the last question lacked. Return its risks."""
+    while True:
+        risks = backfilling.risks_of(shown)
+        shown = await backfill.preview(admin, scheduler, shown)
+        if backfilling.risks_of(shown) <= risks:
+            return risks
+        cli.terminal.note(consent.CHANGED)
+        _check_inputs(cli, shown, is_refused=not force)
+        _announce_or_confirm(cli, scheduler.name, shown, dry_run=False, ask=True)
 
 
 def _suggest_repair(
@@ -134,6 +164,11 @@ def _announce_or_confirm(
     cli: Cli, name: str, runs: list[BackfillRun], *, dry_run: bool, ask: bool
 ) -> None:
     """Say which runs will start, or ask for confirmation. Raises CommandExit if it is refused."""
+    if existing := [run for run in runs if run.existing]:
+        cli.terminal.note(f"leaving out {_count(existing)} that an earlier backfill has started")
+        runs = [run for run in runs if not run.existing]
+    if not runs:
+        return
     first_time = runs[0].tick_at.isoformat()
     last_time = runs[-1].tick_at.isoformat()
     scope = f"{_count(runs)} of {name} from {first_time} to {last_time}"
@@ -158,11 +193,30 @@ def _announce_or_confirm(
 
 
 async def _execute(
-    cli: Cli, admin: Admin, backfill: Backfill, planned: list[BackfillRun]
+    cli: Cli,
+    admin: Admin,
+    backfill: Backfill,
+    planned: list[BackfillRun],
+    risks: frozenset[str] | None,
 ) -> list[BackfillRun]:
+    """Start the runs. If the user has confirmed `risks`, stop at a run that has another."""
     retrier = Retrier(cli.clock, cli.terminal.note)
     waiter = Waiter(admin, cli.clock, retrier, timeout_s=cli.connection.timeout_s)
     progress = Progress(cli.terminal, cli.clock, "backfill", unit="runs", total=len(planned))
+
+    by_time = {run_times.unix_ms(run.tick_at): run for run in planned}
+
+    async def start(request: TriggerSchedulerRequest) -> TriggerSchedulerResponse:
+        if risks is None:
+            return await admin.trigger_scheduler(request)
+        run = by_time[request.tick_at_ms]
+        response = await backfill.start_as_shown(admin, run, risks)
+        if response is None:
+            raise errors.RevisionMismatch(
+                f"the tick of {run.tick_at.isoformat()} has changed since the question, so a new "
+                "run may repeat its work; run the command again to check it"
+            )
+        return response
 
     def report(run: BackfillRun) -> None:
         if run.state in _UNSUCCESSFUL:
@@ -176,7 +230,7 @@ async def _execute(
         with progress:
             return await backfill.run(
                 planned,
-                lambda request: retrier.call(lambda: admin.trigger_scheduler(request)),
+                lambda request: retrier.call(lambda: start(request)),
                 waiter.wait,
                 report,
             )

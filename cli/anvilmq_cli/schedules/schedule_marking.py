@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anvilmq.tooling import repairing
+from anvilmq.tooling import confirmations, repairing
 from anvilmq.tooling.run_times import InvalidOption
 from anvilmq_cli import exits
+from anvilmq_cli.calls import consent
 from anvilmq_cli.input import times
 from anvilmq_cli.schedules.schedule_history import FLAGS, find_period, format_count, tick_view
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
@@ -53,9 +54,16 @@ async def _mark(
     first_request.MergeFrom(request)
     response = await admin.mark_ticks_done(first_request)
     cli.printer.many(response.ticks, tick_view(response.time_zone))
-    if request.dry_run or not ask or not response.marked_count:
+    if request.dry_run or not ask:
         return response
-    question = f"Mark {format_count(response.marked_count)} of {request.name} as done?"
-    if not cli.terminal.confirm(question):
-        raise exits.CommandExit(exits.FAILED, "no ticks were marked")
-    return await admin.mark_ticks_done(request)
+    while response.marked_count:
+        question = f"Mark {format_count(response.marked_count)} of {request.name} as done?"
+        if not cli.terminal.confirm(question):
+            raise exits.CommandExit(exits.FAILED, "no ticks were marked")
+        shown = confirmations.facts_of_marking(response)
+        response = await admin.mark_ticks_done(first_request)
+        if confirmations.facts_of_marking(response) <= shown:
+            return await admin.mark_ticks_done(request)
+        cli.terminal.note(consent.CHANGED)
+        cli.printer.many(response.ticks, tick_view(response.time_zone))
+    return response

@@ -16,7 +16,7 @@ from starlette.responses import Response
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.tooling import backfilling, proto_values
-from anvilmq_dashboard.actions import bulk
+from anvilmq_dashboard.actions import bulk, questions
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, Scheduler
@@ -32,40 +32,85 @@ _WAIT_MS: Final = 1_000
 
 
 class _Operation:
+    """A backfill. It asks again about the remaining runs if one of them gains a risk.
+
+    Attributes:
+        remaining: The runs that have yet to be requested, as the latest question has shown them.
+        started: The number of runs that this backfill has created.
+        existing: The number that an earlier backfill had created.
+        outcomes: How the started runs have ended.
+        change: Why the user is being asked again, if so.
+    """
+
     template = "backfill.html"
 
-    def __init__(
-        self, name: str, runs: list[backfilling.BackfillRun], parallel: int, run_key: str
-    ) -> None:
+    def __init__(self, scheduler: Scheduler, parallel: int, run_key: str) -> None:
         self.id = secrets.token_hex(16)
-        self.name, self.runs, self.parallel = name, runs, parallel
+        self.question_id = ""
+        self.name, self.parallel = scheduler.name, parallel
+        self._scheduler = scheduler
         self.confirmed, self.error = False, ""
+        self.change = ""
+        self.remaining: list[backfilling.BackfillRun] = []
         self.started = self.existing = 0
         self.outcomes = Counter[str]()
         self.unfinished: list[str] = []
-        self._backfill = backfilling.Backfill(name, parallel, run_key)
+        self._started_ids: set[str] = set()
+        self._risks: frozenset[str] = frozenset()
+        self._backfill = backfilling.Backfill(scheduler.name, parallel, run_key)
         self._lock = asyncio.Lock()
 
-    async def advance(self, admin: Admin, *, confirmed: bool) -> None:
-        async with self._lock:
-            if confirmed and not self.error:
-                self.confirmed = True
-                try:
-                    await self._start_runs(admin)
-                    await self._collect_runs(admin)
-                except errors.CallError as error:
-                    self.error = str(error)
+    async def ask(self, admin: Admin, runs: list[backfilling.BackfillRun]) -> None:
+        """Preview runs, and wait for a new confirmation."""
+        self.remaining = await self._backfill.preview(admin, self._scheduler, runs)
+        self._risks = backfilling.risks_of(self.remaining)
+        self.question_id = secrets.token_hex(12)
+        self.confirmed = False
 
-    async def _start_runs(self, admin: Admin) -> None:
-        for run in self.runs[self.started : self.started + self.parallel - len(self.unfinished)]:
-            response = await admin.trigger_scheduler(self._backfill.request(run))
-            self.started += 1
-            self.existing += response.existing
-            self.unfinished.append(response.job_id or response.flow_id)
+    async def advance(self, admin: Admin, *, confirmed: bool) -> None:
+        question_id = self.question_id
+        async with self._lock:
+            if not confirmed or question_id != self.question_id or self.error:
+                return
+            try:
+                if await self._check(admin) and await self._start_runs(admin):
+                    await self._collect_runs(admin)
+                else:
+                    self.change = questions.CHANGED
+                    await self.ask(admin, self.remaining)
+            except errors.CallError as error:
+                self.confirmed = True
+                self.error = str(error)
+
+    async def _check(self, admin: Admin) -> bool:
+        """Before the first run of an answer, return whether all of them are as they were shown."""
+        if self.confirmed:
+            return True
+        self.confirmed = True
+        current = await self._backfill.preview(admin, self._scheduler, self.remaining)
+        return backfilling.risks_of(current) <= self._risks
+
+    async def _start_runs(self, admin: Admin) -> bool:
+        """Fill the free places, and return False if the next run needs a new question."""
+        while self.remaining and len(self.unfinished) < self.parallel:
+            response = await self._backfill.start_as_shown(admin, self.remaining[0], self._risks)
+            if response is None:
+                return False
+            del self.remaining[0]
+            run_id = response.job_id or response.flow_id
+            self.unfinished.append(run_id)
+            if response.existing:
+                self.existing += 1
+            else:
+                self.started += 1
+                self._started_ids.add(run_id)
+        return True
 
     async def _collect_runs(self, admin: Admin) -> None:
         outcomes = await asyncio.gather(*(_outcome(admin, job_id) for job_id in self.unfinished))
-        self.outcomes.update(filter(None, outcomes))
+        for job_id, outcome in zip(self.unfinished, outcomes, strict=True):
+            if outcome and job_id in self._started_ids:
+                self.outcomes[outcome] += 1
         self.unfinished = [
             job_id for job_id, outcome in zip(self.unfinished, outcomes, strict=True) if not outcome
         ]
@@ -104,15 +149,12 @@ async def preview(context: Context) -> Response:
             end,
             context.info.now_at_ms,
         )
-        runs = await backfilling.with_outcomes(
-            context.admin.list_ticks, context.param("name"), runs
-        )
-        runs = await backfilling.with_inputs(context.admin.trigger_scheduler, scheduler, runs)
-        operation = _Operation(context.param("name"), runs, parallel, form.get("run_key", ""))
+        operation = _Operation(scheduler, parallel, form.get("run_key", ""))
     except backfilling.InvalidOption as error:
         raise HTTPException(400, f"{_LABELS[error.option]}: {error.problem}.") from None
     if not runs:
         raise HTTPException(400, "The scheduler has no scheduled times in this range.")
+    await operation.ask(context.admin, runs)
     return bulk.begin(context, operation)
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from starlette.exceptions import HTTPException
@@ -17,9 +16,10 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import run_times
-from anvilmq.tooling.action_pages import ActionPages, ActionResult
-from anvilmq_dashboard.actions import single
+from anvilmq.tooling import confirmations, run_times
+from anvilmq.tooling.action_pages import ActionPages
+from anvilmq.tooling.confirmations import Targets
+from anvilmq_dashboard.actions import bulk_pauses, questions
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -28,6 +28,7 @@ from anvilmq_proto.v1.flow_service_pb2 import RunTime
 
 _MAX_OPERATIONS: Final = 16
 _MAX_SHOWN_RUNS: Final = 50
+_MAX_HALTED_QUEUES: Final = 10
 _JOB_REQUESTS: Final[dict[str, Any]] = {
     "retry": job_api.RetryJobsRequest,
     "redrive": job_api.RedriveJobsRequest,
@@ -35,57 +36,18 @@ _JOB_REQUESTS: Final[dict[str, Any]] = {
     "cancel": job_api.CancelJobsRequest,
     "delete": job_api.DeleteJobsRequest,
 }
+SUBJECTS: Final = {
+    "job": tuple(_JOB_REQUESTS),
+    "queue": ("pause", "resume"),
+    "group": ("pause", "resume"),
+}
+"""The verbs of each subject."""
 
 
-class _PausePages:
-    """Pauses or resumes queues or groups one page at a time, with the interface of ActionPages."""
-
-    def __init__(self, context: Context, *, dry_run: bool) -> None:
-        self._context = context
-        self._dry_run = dry_run
-        self._pause = context.choice("verb", {"pause": True, "resume": False})
-        self._action = single.ACTIONS[f"{context.param('verb')}-{context.param('subject')}"]
-        self._request = (
-            filters.queues(context)
-            if context.param("subject") == "queue"
-            else filters.groups(context)
-        )
-        self.result = ActionResult()
-        self.more = True
-
-    async def send(self, admin: Admin) -> None:
-        names, next_page = await self._list_targets(admin)
-        for name in names:
-            try:
-                if not self._dry_run:
-                    await self._action.run(self._context, name)
-                self.result += ActionResult(changed=1)
-            except errors.OwnedByCrd as error:
-                self.result += ActionResult(skipped=1, skip_reasons={error.reason: error.message})
-        self._request.page_token, self.more = next_page, bool(next_page)
-
-    async def _list_targets(self, admin: Admin) -> tuple[list[str], str]:
-        if isinstance(self._request, queue_api.ListQueuesRequest):
-            queues = await admin.list_queues(self._request)
-            names = [queue.queue for queue in queues.queues if queue.config.paused != self._pause]
-            return [
-                name for name in names if self._context.can("admin", name)
-            ], queues.next_page_token
-        groups = await admin.list_groups(self._request)
-        names = [
-            group.group_id
-            for group in groups.groups
-            if bool(group.paused or group.halted_by_job_id) != self._pause
-        ]
-        return names, groups.next_page_token
-
-
-def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
+def _job_targets(context: Context) -> Targets:
     job_filter = filters.jobs(context)
     if job_filter.search:
         raise HTTPException(400, "Bulk actions do not support search. Filter by job name instead.")
-    # Jobs that are added while the user reads the count must not be affected.
-    job_filter.created_before_at_ms = context.info.now_at_ms + 1
     request = context.choice("verb", _JOB_REQUESTS)(
         filter=job_filter, all_queues=not job_filter.queue
     )
@@ -95,66 +57,109 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
         request.include_compensated = bool(context.param("include_compensated"))
         request.include_old = bool(context.param("include_old"))
         request.include_overtaken = bool(context.param("include_overtaken"))
-    return ActionPages(request, dry_run=dry_run)
-
-
-_Pages = ActionPages | _PausePages
-_SUBJECTS: Final[dict[str, Callable[..., _Pages]]] = {
-    "job": _job_pages,
-    "queue": _PausePages,
-    "group": _PausePages,
-}
+    return Targets(request, context.info)
 
 
 class Operation(Protocol):
-    """Work that proceeds by one step for each request from the browser."""
+    """Work that proceeds by one step for each request from the browser.
+
+    Attributes:
+        question_id: Confirms the current question. It changes when the operation asks again.
+    """
 
     id: str
     template: str
+    question_id: str
 
     async def advance(self, admin: Admin, *, confirmed: bool) -> None: ...
 
 
 class _Operation:
+    """Selects its targets and counts them. Once confirmed, it changes only those.
+
+    Attributes:
+        checking: A second dry run, for an action whose plans may have changed since the first.
+        change: Why the user is being asked again, if so.
+    """
+
     template = "bulk.html"
 
     def __init__(self, context: Context) -> None:
-        create_pages = context.choice("subject", _SUBJECTS)
+        context.choice("subject", SUBJECTS)
         self.id = secrets.token_hex(16)
+        self.question_id = secrets.token_hex(12)
         self.verb, self.subject = context.param("verb"), context.param("subject")
         self.filters = filters.selected(context, self.subject)
         self.parameters = dict(context.request.query_params)
-        self.counting = create_pages(context, dry_run=True)
-        self.applying = create_pages(context, dry_run=False)
+        self.targets: Targets | None = None
+        self.counting: ActionPages | bulk_pauses.Listing
+        self.applying: ActionPages | bulk_pauses.Changes
+        self.checking: ActionPages | None = None
+        if self.subject == "job":
+            self.targets = _job_targets(context)
+            self._plan_jobs(self.targets)
+        else:
+            self.counting = bulk_pauses.Listing(context)
+            self.applying = bulk_pauses.Changes(self.counting.changes)
         self.confirmed = False
+        self.change = ""
         self.error = ""
-        self.halted_queues: list[str] = []
+        self.waiting_groups: dict[str, list[str]] = {}
         self._lock = asyncio.Lock()
 
+    def _plan_jobs(self, targets: Targets) -> None:
+        self.counting = targets.pages(dry_run=True)
+        self.applying = targets.pages(dry_run=False)
+        if confirmations.has_plans(targets.request):
+            self.checking = targets.pages(dry_run=True)
+
+    @property
+    def is_counting(self) -> bool:
+        return self.counting.more or (self.targets is not None and self.targets.more)
+
     async def advance(self, admin: Admin, *, confirmed: bool) -> None:
+        question_id = self.question_id
         async with self._lock:
-            if self.counting.more:
-                await self.counting.send(admin)
-            elif confirmed and self.applying.more and not self.error:
+            if self.is_counting:
+                await self._count(admin)
+            elif confirmed and question_id == self.question_id and not self.error:
                 self.confirmed = True
                 try:
-                    await self.applying.send(admin)
-                    if self.verb == "retry" and not self.applying.more:
-                        self.halted_queues = await self._find_halted_queues(admin)
+                    if await self._check(admin) and self.applying.more:
+                        await self._apply(admin)
                 except errors.CallError as error:
                     # The user needs the totals so far, which an error page would not show.
                     self.error = str(error)
 
-    async def _find_halted_queues(self, admin: Admin) -> list[str]:
-        """Return the selected queues in which a retried job may wait for its halted group."""
-        name = self.filters.get("queue", "")
-        request = queue_api.ListQueuesRequest(name_prefix=name, page_size=1_000)
-        queues = (await admin.list_queues(request)).queues
-        return [
-            queue.queue
-            for queue in queues
-            if queue.halted_group_count and name in ("", queue.queue)
-        ]
+    async def _count(self, admin: Admin) -> None:
+        if self.targets is not None and self.targets.more:
+            await self.targets.send(admin)
+            if self.targets.more:
+                return
+            self._plan_jobs(self.targets)
+        await self.counting.send(admin)
+
+    async def _check(self, admin: Admin) -> bool:
+        """Continue the second dry run, and return whether it has ended with no more than before."""
+        if self.targets is None or self.checking is None:
+            return True
+        await self.checking.send(admin)
+        if self.checking.more:
+            return False
+        if not confirmations.does_more(self.checking.result, self.counting.result):
+            self.checking = None
+            return True
+        self.counting = self.checking
+        self.checking = self.targets.pages(dry_run=True)
+        self.confirmed = False
+        self.change = questions.CHANGED
+        self.question_id = secrets.token_hex(12)
+        return False
+
+    async def _apply(self, admin: Admin) -> None:
+        await self.applying.send(admin)
+        if self.verb == "retry" and self.applying.result.changed and not self.applying.more:
+            self.waiting_groups = await _find_waiting_groups(admin, self.filters.get("queue", ""))
 
     @property
     def shown_runs(self) -> list[job_api.PlannedRun]:
@@ -166,6 +171,21 @@ class _Operation:
     def time_of(run: job_api.PlannedRun) -> str:
         """Describe the time that a planned run is for."""
         return run_times.describe(RunTime(at_ms=run.run_time_ms, time_zone=run.time_zone))
+
+
+async def _find_waiting_groups(admin: Admin, name: str) -> dict[str, list[str]]:
+    """Return, by queue, some groups that are still halted although their failed job was retried."""
+    request = queue_api.ListQueuesRequest(name_prefix=name, page_size=1_000)
+    queues = (await admin.list_queues(request)).queues
+    halted = [one.queue for one in queues if one.halted_group_count and name in ("", one.queue)]
+    waiting: dict[str, list[str]] = {}
+    for queue in halted[:_MAX_HALTED_QUEUES]:
+        listing = queue_api.ListGroupsRequest(queue=queue, halted_only=True, page_size=1_000)
+        for group in (await admin.list_groups(listing)).groups:
+            # A retried job goes back to the head of its group.
+            if group.head_job_id == group.halted_by_job_id:
+                waiting.setdefault(queue, []).append(group.group_id)
+    return waiting
 
 
 async def start(context: Context) -> Response:
@@ -191,5 +211,7 @@ async def advance(context: Context) -> Response:
         raise HTTPException(
             404, "This operation has expired. Start it again to process the remaining items."
         )
-    await operation.advance(context.admin, confirmed=bool(context.param("confirmed")))
+    await operation.advance(
+        context.admin, confirmed=context.param("confirmed") == operation.question_id
+    )
     return context.render(operation.template, operation=operation)

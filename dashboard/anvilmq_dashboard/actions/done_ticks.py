@@ -7,10 +7,12 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq_dashboard.actions import tick_ranges
+from anvilmq.tooling import confirmations
+from anvilmq_dashboard.actions import questions, tick_ranges
+from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
-from anvilmq_proto.v1.scheduler_service_pb2 import MarkTicksDoneRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import MarkTicksDoneRequest, MarkTicksDoneResponse
 
 _FIELDS: Final = (*tick_ranges.LABELS, "note")
 
@@ -31,18 +33,23 @@ async def preview(context: Context) -> Response:
     request = await _to_request(context, form, context.info.now_at_ms)
     request.dry_run = True
     plan = await context.admin.mark_ticks_done(request)
-    return context.render("done_ticks_plan.html", form=form, plan=plan)
+    return _ask(context, form, plan)
+
+
+def _ask(context: Context, form: Mapping[str, str], plan: MarkTicksDoneResponse) -> Response:
+    question = Question(confirmations.facts_of_marking(plan))
+    return questions.ask(context, "done_ticks_plan.html", question, form=form, plan=plan)
 
 
 async def mark(context: Context) -> Response:
-    """Mark the ticks that the URL describes, unless their number has changed since the preview."""
+    """Mark the ticks that the URL describes, unless the preview lacked one of them."""
     form = {name: context.param(name) for name in _FIELDS}
     request = await _to_request(context, form, tick_ranges.planned_at_ms(context))
     # A tick that was unfinished in the preview may have failed since.
     request.dry_run = True
     plan = await context.admin.mark_ticks_done(request)
-    if str(plan.marked_count) != context.param("count"):
-        return context.render("done_ticks_plan.html", form=form, plan=plan)
+    if not questions.is_confirmed(context, confirmations.facts_of_marking(plan)):
+        return _ask(context, form, plan)
     request.dry_run = False
     response = await context.admin.mark_ticks_done(request)
     message = f"Marked {plural(response.marked_count, 'tick')} of {request.name} as done."

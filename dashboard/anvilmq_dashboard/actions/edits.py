@@ -5,7 +5,7 @@ finish a step.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from starlette.exceptions import HTTPException
@@ -13,8 +13,9 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.tooling import flow_steps, run_parameters, run_times
-from anvilmq_dashboard.actions import inputs, jobs, retries
-from anvilmq_dashboard.presentation import offers, outcomes
+from anvilmq_dashboard.actions import inputs, jobs, questions, retries
+from anvilmq_dashboard.actions.questions import Proposal, Question
+from anvilmq_dashboard.presentation import offers
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -51,10 +52,16 @@ async def _done_form(context: Context) -> Response:
     to choose from.
     """
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
-    effect, other_failed = await retries.plan_done(context, job)
-    path = await step_path(context, job, {})
-    return context.render(
-        "edit_done.html", job=job, path=path, effect=effect, other_failed=other_failed
+    plan = await retries.preview_done(context, job)
+    effect, other_failed = retries.describe_done(plan)
+    return questions.ask(
+        context,
+        "edit_done.html",
+        Question(plan.facts),
+        job=job,
+        path=await step_path(context, job, {}),
+        effect=effect,
+        other_failed=other_failed,
     )
 
 
@@ -101,44 +108,36 @@ async def _payload_form(context: Context, warning: str = "", edited: str = "") -
             409, "Only JSON payloads of up to 256 KiB can be edited here. Use `anvilmq job edit`."
         )
     payload = edited or job.data.decode(errors="replace")
+    retry = await _propose_retry(context, job)
     return context.render(
-        "edit_job.html", job=job, payload=payload, warning=warning, status=409 if warning else 200
+        "edit_job.html",
+        job=job,
+        payload=payload,
+        warning=warning,
+        retry_warnings=retry.text if retry else "",
+        question_id=questions.remember(context, Question(retry.facts if retry else frozenset())),
+        status=409 if warning else 200,
     )
+
+
+async def _propose_retry(context: Context, job: types.Job) -> Proposal[str] | None:
+    """Return the retry that follows an edit of a job's payload, if the job has finished."""
+    return await jobs.propose_with_message("retry", context, job) if job.finished_at_ms else None
 
 
 async def save(context: Context) -> Response:
-    actions = {
-        "queue": _save_limits,
-        "job": _save_payload,
-        "signal": _send_signal,
-        "message": _send_signal,
-    }
-    apply = context.choice(
-        "subject", {**actions, "approval": _decide, "rejection": _decide, "done": _mark_done}
-    )
-    form = dict(await context.form())
-    if form_with_warning := await _check_revision(context, form):
-        return form_with_warning
-    return context.render("done.html", message=await apply(context, form))
+    """Apply a form, or show it again if its subject has changed."""
+    response = await context.choice("subject", SAVES)(context, dict(await context.form()))
+    if isinstance(response, str):
+        return context.render("done.html", message=response)
+    return response
 
 
-async def _check_revision(context: Context, form: Mapping[str, str]) -> Response | None:
-    """Return the form with the current revision if someone else has saved an edit.
-
-    The broker's own check is not enough, because it ignores revision 0.
-    """
-    if context.param("subject") == "job":
-        job = await jobs.load(context, context.param("id"))
-        if str(job.revision) != form.get("revision"):
-            return await _payload_form(context, _CHANGED, form.get("payload", ""))
-    elif context.param("subject") == "queue":
-        request = queue_api.GetQueueRequest(queue=context.param("id"))
-        if str((await context.admin.get_queue(request)).queue.revision) != form.get("revision"):
-            return await _limits_form(context, _CHANGED)
-    return None
-
-
-async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
+async def _save_limits(context: Context, form: Mapping[str, str]) -> str | Response:
+    # The broker's own check is not enough, because it ignores revision 0.
+    stored = await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))
+    if str(stored.queue.revision) != form.get("revision"):
+        return await _limits_form(context, _CHANGED)
     numbers = {
         name: inputs.whole_number(form.get(name, ""), label) for name, label in _LIMITS.items()
     }
@@ -162,21 +161,25 @@ async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
     return f"Saved the limits of {context.param('id')}."
 
 
-async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
-    """Replace a job's payload, and retry the job if it has finished. Return the confirmation."""
+async def _save_payload(context: Context, form: Mapping[str, str]) -> str | Response:
+    """Replace a job's payload, and retry the job if the form has said so."""
+    job = await jobs.load(context, context.param("id"))
+    retry = await _propose_retry(context, job)
+    is_new_retry = retry is not None and not questions.is_confirmed(context, retry.facts)
+    if is_new_retry or str(job.revision) != form.get("revision"):
+        return await _payload_form(context, _CHANGED, form.get("payload", ""))
     request = job_api.UpdateJobRequest(
-        job_id=context.param("id"),
+        job_id=job.job_id,
         data=inputs.json_text(form.get("payload", ""), "payload"),
-        if_revision=inputs.whole_number(form.get("revision", ""), "The revision"),
+        if_revision=job.revision,
     )
-    job = (await context.admin.update_job(request)).job
-    if not job.finished_at_ms:
+    await context.admin.update_job(request)
+    if retry is None:
         return "Saved the payload."
     try:
-        result = await jobs.VERBS["retry"](context, job)
-    except (errors.FailedPrecondition, errors.AlreadyExists) as error:
+        return f"Saved the payload. {await retry.apply()}"
+    except (errors.FailedPrecondition, errors.AlreadyExists, errors.RevisionMismatch) as error:
         return f"Saved the payload, but did not retry the job: {error.message}."
-    return f"Saved the payload. {outcomes.describe('retry', result)}"
 
 
 async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
@@ -204,7 +207,7 @@ async def _decide(context: Context, form: Mapping[str, str]) -> str:
     return f"The step {'had already been' if response.existing else 'was'} {flow_steps.describe_decision(response.decision)}."
 
 
-async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
+async def _mark_done(context: Context, form: Mapping[str, str]) -> str | Response:
     """Mark a step and the other selected steps as done. Return the confirmation."""
     if not context.param("id"):
         raise HTTPException(400, "The id of the step is required.")
@@ -224,4 +227,19 @@ async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
             job = (await context.admin.get_job(job_api.GetJobRequest(job_id=job_id))).job
             path = await step_path(context, job, {})
             raise HTTPException(400, f"Step {path or job.name}: {error.detail}") from None
-    return await retries.mark_done(context, context.param("flow"), list(result_inputs), results)
+    plan = await retries.preview_done(context, await jobs.load(context, context.param("id")))
+    if not questions.is_confirmed(context, plan.facts):
+        return await _done_form(context)
+    steps = list(result_inputs)
+    return await retries.mark_done(context, context.param("flow"), steps, results, plan)
+
+
+SAVES: Final[dict[str, Callable[[Context, Mapping[str, str]], Awaitable[str | Response]]]] = {
+    "queue": _save_limits,
+    "job": _save_payload,
+    "signal": _send_signal,
+    "message": _send_signal,
+    "approval": _decide,
+    "rejection": _decide,
+    "done": _mark_done,
+}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from starlette.exceptions import HTTPException
@@ -16,8 +16,11 @@ from anvilmq_dashboard.presentation import offers
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
+from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest
 
 _LABELS: Final = {
+    "queue": "Queue",
     "name": "Name",
     "data": "Data",
     "delay_ms": "Delay",
@@ -43,7 +46,20 @@ async def show_form(context: Context) -> Response:
             "policy.attempt_timeout_ms": time_text.exact(timeout_ms) if timeout_ms else "",
             "group_id": original.group_id,
         }
-    return _render(context, form | {"key": _new_key()})
+    queues = [] if context.param("queue") else await _known_queues(context)
+    if len(queues) == 1:
+        form["queue"] = queues[0]
+    return _render(context, form | {"key": _new_key()}, queues=queues)
+
+
+async def _known_queues(context: Context) -> list[str]:
+    """Return the queues to suggest, including those that have a worker but no job yet."""
+    stored = await context.admin.list_queues(ListQueuesRequest(names_only=True))
+    workers = await context.admin.list_workers(ListWorkersRequest())
+    names = {queue.queue for queue in stored.queues}
+    for worker in workers.workers:
+        names.update(name for pool in worker.pools for name in pool.queues)
+    return sorted(name for name in names if context.can("produce", name))
 
 
 async def add(context: Context) -> Response:
@@ -69,7 +85,7 @@ async def add(context: Context) -> Response:
 def _to_spec(queue: str, form: Mapping[str, str], original: types.Job | None) -> types.JobSpec:
     values = {name: form.get(name, "").strip() for name in _LABELS}
     spec = types.JobSpec(
-        queue=queue,
+        queue=queue or values["queue"],
         name=values["name"],
         data=inputs.json_text(values["data"], "data"),
         group_id=values["group_id"],
@@ -105,9 +121,13 @@ async def _load_original(context: Context) -> types.Job | None:
     return job
 
 
-def _render(context: Context, form: Mapping[str, str], warning: str = "") -> Response:
+def _render(
+    context: Context, form: Mapping[str, str], warning: str = "", queues: Sequence[str] = ()
+) -> Response:
     status = 409 if warning else 200
-    return context.render("new_job.html", status=status, form=form, labels=_LABELS, warning=warning)
+    return context.render(
+        "new_job.html", status=status, form=form, labels=_LABELS, warning=warning, queues=queues
+    )
 
 
 def _new_key() -> str:

@@ -8,10 +8,12 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq.tooling import repairing, tick_history
-from anvilmq_dashboard.actions import tick_ranges
+from anvilmq.tooling import confirmations, repairing, tick_history
+from anvilmq_dashboard.actions import questions, tick_ranges
+from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.presentation import remedies, tick_calendar
 from anvilmq_dashboard.presentation.formats import plural
+from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 
@@ -26,8 +28,21 @@ async def show_form(context: Context) -> Response:
     form |= tick_ranges.selected_day(context)
     if context.param("again"):
         form |= await _latest_repair(context, time_zone)
+    elif not context.param("start"):
+        form |= _suggested_inclusions(calendar, filters.day(context))
     form["start"] = form["start"] or tick_ranges.midnight(calendar.repair_start)
     return context.render("repair.html", form=form, labels=tick_ranges.LABELS, time_zone=time_zone)
+
+
+def _suggested_inclusions(calendar: tick_calendar.Calendar, day: date | None) -> dict[str, str]:
+    """Select the missed ticks, and the others on a chosen day that has nothing else to repair."""
+    if day is None:
+        recent = [when for when in calendar.problem_dates if when >= calendar.repair_start]
+        has_missed = any("missed" in calendar.day(when).counts for when in recent)
+        return {"missed": "1"} if has_missed else {}
+    counts = calendar.day(day).counts
+    kinds = ["missed"] if counts.keys() & {"failed", "missed"} else ["skipped", "cancelled"]
+    return {kind: "1" for kind in kinds if kind in counts}
 
 
 async def preview(context: Context) -> Response:
@@ -39,8 +54,10 @@ async def preview(context: Context) -> Response:
     plan = await context.admin.repair_scheduler(request)
     expired_days = [] if plan.existing else await _expired_days(context, request, plan)
     stored = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=request.name))
-    return context.render(
+    return questions.ask(
+        context,
         "repair_plan.html",
+        Question(confirmations.facts_of_repair(plan)),
         form=form,
         plan=plan,
         expired_days=expired_days,
@@ -49,9 +66,14 @@ async def preview(context: Context) -> Response:
 
 
 async def start(context: Context) -> Response:
-    """Start the repair that the URL describes, whose plan the user has seen."""
+    """Start the repair that the URL describes, unless it would do more than its plan has shown."""
     form = {name: context.param(name) for name in _FIELDS}
     request = await _to_request(context, form, tick_ranges.planned_at_ms(context))
+    request.dry_run = True
+    plan = await context.admin.repair_scheduler(request)
+    if not questions.is_confirmed(context, confirmations.facts_of_repair(plan)):
+        return await preview(context)
+    request.dry_run = False
     response = await context.admin.repair_scheduler(request)
     if response.existing:
         message = f"This repair of {request.name} is already running."

@@ -4,18 +4,22 @@ confirms it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import copy
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import retry_consent, retry_plans
+from anvilmq.tooling import flow_steps, retry_consent, retry_plans
 from anvilmq.tooling.action_pages import ActionResult
-from anvilmq_dashboard.presentation import formats, outcomes
+from anvilmq_dashboard.actions.questions import Proposal
+from anvilmq_dashboard.presentation import formats, outcomes, step_obstacles
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
+
+_Retry = flow_api.RetryFlowRequest | job_api.RetryJobRequest
 
 _MAX_CHOICES: Final = 200
 _REJECTIONS: Final = (
@@ -49,59 +53,166 @@ def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
     return "".join(f" {sentence}" for sentence in outcomes.details(result))
 
 
-def confirmed(context: Context, shown: types.Job | None = None) -> retry_consent.Accepts:
-    """Accept the broker's objections if the user has confirmed a dialog that showed them.
+class Preview(NamedTuple):
+    """The dry run of a retry or a redrive.
 
-    A completed job is repeated only if `shown` has completed, because the job may have completed
-    since it was read.
+    Attributes:
+        plan: It is None if the broker has refused the dry run.
+        is_alone: False if the action has other targets, whose retries can add warnings to this one.
     """
-    was_completed = shown is not None and shown.state == types.JOB_STATE_COMPLETED
 
-    def accepts(error: errors.CallError) -> bool:
-        if retry_consent.cause(error) == retry_consent.COMPLETED and not was_completed:
-            return False
-        return bool(context.param("confirmed"))
+    plan: flow_api.PlanRetryResponse | None
+    is_alone: bool = True
 
-    return accepts
+    @property
+    def warnings(self) -> str:
+        return warnings(self.plan.later_steps, self.plan.warnings) if self.plan else ""
+
+    @property
+    def facts(self) -> frozenset[str]:
+        if self.plan is None:
+            return frozenset()
+        facts = {*self.plan.warnings, *(f"ran {step}" for step in self.plan.later_steps)}
+        for step in retry_plans.steps_to_run(self.plan):
+            facts.add(f"runs {step.job_id}")
+            if retry_plans.has_completed(step):
+                facts.add(f"repeats {step.job_id}")
+        return frozenset(facts)
+
+    async def send[Request: _Retry | job_api.RedriveJobRequest, Response](
+        self,
+        call: Callable[[Request], Awaitable[Response]],
+        request: Request,
+        shown: types.Job | None = None,
+    ) -> Response:
+        """Make the call, and override only the objections that this preview has shown.
+
+        A completed job is repeated only if `shown` has completed.
+        """
+        if self.plan is not None and self.is_alone:
+            request.confirmed.CopyFrom(
+                types.Confirmation(warnings=self.plan.warnings, later_steps=self.plan.later_steps)
+            )
+
+        def accepts(error: errors.CallError) -> bool:
+            if retry_consent.cause(error) == retry_consent.COMPLETED:
+                return shown is not None and shown.state == types.JOB_STATE_COMPLETED
+            return bool(self.warnings)
+
+        return await retry_consent.send(call, request, accepts)
 
 
-async def restart_job(context: Context, job_id: str) -> str:
-    """Retry a job without its saved steps and with its attempts reset. Return the confirmation with
-    any warnings.
-    """
-    response = await context.admin.retry_job(
-        job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True)
+async def fetch_plan(context: Context, request: _Retry) -> flow_api.PlanRetryResponse:
+    """Return what a retry will do once the user has confirmed it."""
+    forced = copy.deepcopy(request)
+    forced.force = True
+    return await retry_plans.fetch(context.admin, forced)
+
+
+async def preview(
+    context: Context, request: _Retry | job_api.RedriveJobRequest, *, is_alone: bool = True
+) -> Preview:
+    """Preview a retry or a redrive, and leave it to the action to report a refusal."""
+    with suppress(*_REJECTIONS):
+        if not isinstance(request, job_api.RedriveJobRequest):
+            return Preview(await fetch_plan(context, request), is_alone)
+        dry_run = job_api.RedriveJobRequest(job_id=request.job_id, dry_run=True, force=True)
+        response = await context.admin.redrive_job(dry_run)
+        plan = flow_api.PlanRetryResponse(
+            later_steps=response.later_steps, warnings=response.warnings
+        )
+        return Preview(plan, is_alone)
+    return Preview(None)
+
+
+def version_of(job: types.Job) -> str:
+    """Return a fact that changes when a job finishes or is retried."""
+    return f"{job.job_id} finished at {job.finished_at_ms} after {job.starts_before_retry} starts"
+
+
+async def propose_restart(context: Context, job: types.Job) -> Proposal[str]:
+    """Propose to retry a job without its saved steps, and with its attempts reset."""
+    request = job_api.RetryJobRequest(job_id=job.job_id, reset_attempts=True, restart=True)
+    plan = await preview(context, request)
+
+    async def apply() -> str:
+        response = await plan.send(context.admin.retry_job, request, job)
+        notes = warnings(response.later_steps, response.warnings)
+        return f"The job will run again from its first step.{notes}"
+
+    effect = (
+        f"The saved steps, signals and called jobs of {job.name} ({job.job_id}) will be deleted. "
+        "Every step will run again."
     )
-    return f"The job will run again from its first step.{warnings(response.later_steps, response.warnings)}"
+    return Proposal(apply, effect, plan.warnings, plan.facts | {version_of(job)})
 
 
-async def retry_flow(context: Context, flow_id: str) -> str:
-    """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings."""
-    request = flow_api.RetryFlowRequest(flow_id=flow_id)
-    response = await retry_consent.send(context.admin.retry_flow, request, confirmed(context))
-    return f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
+async def propose_flow_retry(context: Context, root: types.Job) -> Proposal[str]:
+    """Propose to retry a flow's failed and cancelled jobs."""
+    request = flow_api.RetryFlowRequest(flow_id=root.job_id)
+    # The root of a graph of steps runs no job itself. Any other flow is a tree of jobs.
+    if root.jobless:
+        steps = await fetch_plan(context, request)
+        effect = (
+            "The failed steps and every step after them will run again. "
+            f"Other steps keep their results.{describe_plan(steps)}"
+        )
+        return propose_planned_retry(context, root, Preview(steps), effect)
+    flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=root.job_id, depth=1))
+    jobs = formats.plural(flow.counts.failed + flow.counts.cancelled, "failed or cancelled job")
+    plan = await preview(context, request)
+    return propose_planned_retry(context, root, plan, f"{jobs} will run again.")
 
 
-async def retry_step(context: Context, step: types.Job) -> str:
-    """Retry a step and the steps after it, and return the confirmation."""
+def propose_planned_retry(
+    context: Context, root: types.Job, plan: Preview, effect: str
+) -> Proposal[str]:
+    """Propose the retry of a flow whose plan has been fetched."""
+
+    async def apply() -> str:
+        request = flow_api.RetryFlowRequest(flow_id=root.job_id)
+        response = await plan.send(context.admin.retry_flow, request)
+        notes = warnings(response.later_steps, response.warnings)
+        return f"Retried {formats.plural(response.retried_count, 'job')}.{notes}"
+
+    return Proposal(apply, effect, plan.warnings, plan.facts | {version_of(root)})
+
+
+async def propose_step_retry(context: Context, step: types.Job) -> Proposal[str]:
+    """Propose to retry a step and the steps after it."""
     request = job_api.RetryJobRequest(job_id=step.job_id)
-    response = await retry_consent.send(context.admin.retry_job, request, confirmed(context, step))
-    if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
-        return "The step was reset, but its conditions or inputs still keep it from running."
-    return f"The step and the steps after it will run again.{warnings(response.later_steps, response.warnings)}"
+    steps = await fetch_plan(context, request)
+    plan = Preview(steps)
+
+    async def apply() -> str:
+        response = await plan.send(context.admin.retry_job, request, step)
+        if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
+            return "The step was reset, but its conditions or inputs still keep it from running."
+        notes = warnings(response.later_steps, response.warnings)
+        if obstacles.blocked:
+            return f"The step will run again.{notes}"
+        return f"The step and the steps after it will run again.{notes}"
+
+    flow = await context.admin.get_flow(flow_steps.whole_flow(step.job_id))
+    obstacles = step_obstacles.find(flow.root, {planned.job_id for planned in steps.steps})
+    effect = (
+        "This step and every step after it will be reset. Their results and approvals will be "
+        f"deleted.{describe_plan(steps, obstacles.blocked)}{obstacles.describe()}"
+    )
+    return Proposal(apply, effect, plan.warnings, plan.facts | {version_of(step)})
 
 
 async def mark_done(
-    context: Context, flow_id: str, steps: Sequence[str], results: Mapping[str, str]
+    context: Context, flow_id: str, steps: Sequence[str], results: Mapping[str, str], shown: Preview
 ) -> str:
     """Mark steps as done and retry the rest of their flow. Return the confirmation.
 
-    `results` has the JSON result of any of the steps.
+    `results` has the JSON result of any of the steps. `shown` is the plan for the first step.
     """
-    # The form has shown the plan with its warnings.
-    request = flow_api.RetryFlowRequest(flow_id=flow_id, force=True)
+    request = flow_api.RetryFlowRequest(flow_id=flow_id)
     retry_plans.set_done(request, steps, results)
-    response = await context.admin.retry_flow(request)
+    plan = shown._replace(is_alone=len(steps) == 1)
+    response = await plan.send(context.admin.retry_flow, request)
     newly_done_count = len(set(steps)) - len(response.already_done_steps)
     if not newly_done_count:
         return "This was already done, so nothing was retried."
@@ -113,71 +224,13 @@ async def mark_done(
     return message + warnings(response.later_steps, response.warnings)
 
 
-async def describe_flow_retry(context: Context) -> str:
-    """Say what a retry of the flow in the URL would run again, before the user confirms it."""
-    flow_id = context.param("id")
-    flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1))
-    # The root of a graph of steps runs no job itself. Any other flow is a tree of jobs.
-    has_steps = flow.root.job.jobless
-    if not has_steps:
-        counts = flow.counts
-        jobs = formats.plural(counts.failed + counts.cancelled, "failed or cancelled job")
-        request = flow_api.RetryFlowRequest(flow_id=flow_id)
-        return f"{jobs} will run again.{await _preview_warnings(context, request)}"
-    rule = (
-        "The failed steps and every step after them will run again. Other steps keep their results."
-    )
-    plan = await fetch_plan(context, flow_api.RetryFlowRequest(flow_id=flow_id))
-    return rule + describe_plan(plan)
-
-
-async def describe_redrive(context: Context) -> str:
-    """Return the warnings to confirm before the job in the URL is redriven, or "" without any."""
-    return (await preview_job(context, "redrive", context.param("id"))).lstrip()
-
-
-async def preview_job(context: Context, verb: str, job_id: str) -> str:
-    """Return the warnings that a "retry" or a "redrive" of one job would have."""
-    if verb == "retry":
-        return await _preview_warnings(context, job_api.RetryJobRequest(job_id=job_id))
-    with suppress(*_REJECTIONS):
-        request = job_api.RedriveJobRequest(job_id=job_id, dry_run=True, force=True)
-        plan = await context.admin.redrive_job(request)
-        return warnings(plan.later_steps, plan.warnings)
-    return ""
-
-
-async def fetch_plan(
-    context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
-) -> flow_api.PlanRetryResponse:
-    """Return what a retry will do once the user has confirmed it."""
-    request.force = True
-    return await retry_plans.fetch(context.admin, request)
-
-
-async def _preview_warnings(
-    context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
-) -> str:
-    """Return a retry's warnings, unless the broker would refuse it."""
-    with suppress(*_REJECTIONS):
-        plan = await fetch_plan(context, request)
-        return warnings(plan.later_steps, plan.warnings)
-    return ""
-
-
-async def describe_step_retry(context: Context) -> str:
-    """Say what a retry of the step in the URL would run again, before the user confirms it."""
-    rule = "This step and every step after it will run again. Their results and approvals will be deleted."
-    plan = await fetch_plan(context, job_api.RetryJobRequest(job_id=context.param("id")))
-    return rule + describe_plan(plan)
-
-
-def describe_plan(plan: flow_api.PlanRetryResponse) -> str:
-    """Return sentences, each with a leading space, that give a plan's steps and warnings."""
-    text = describe_steps(retry_plans.steps_to_run(plan))
+def describe_plan(plan: flow_api.PlanRetryResponse, blocked: Container[str] = ()) -> str:
+    """Return sentences, each with a leading space, that give the steps that a plan will run."""
+    steps = [step for step in retry_plans.steps_to_run(plan) if step.job_id not in blocked]
+    text = describe_steps(steps)
     if plan.truncated:
         text += f" This covers only the first {len(plan.steps):,} jobs of the retry."
-    return text + warnings(plan.later_steps, plan.warnings)
+    return text
 
 
 def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
@@ -195,24 +248,25 @@ def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
     return f"{text} A step is skipped if its condition is not met."
 
 
-async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_api.PlannedStep]]:
-    """Preview marking one step as done.
-
-    Returns:
-        A pair: sentences that name the steps that would run, and a list of the other failed steps
-        that can be marked as done too. Both are empty if the broker would refuse the request.
-    """
+async def preview_done(context: Context, step: types.Job) -> Preview:
+    """Preview marking one step as done."""
     # Always send a dummy result, because the broker requires one for a step whose own result was
     # lost. The value does not affect the preview.
     request = flow_api.RetryFlowRequest(
         flow_id=step.flow_id, done_step=step.job_id, done_result_json="null"
     )
-    # If the retry is rejected, submitting the form shows the reason.
-    with suppress(errors.FailedPrecondition):
-        plan = await fetch_plan(context, request)
-        steps = retry_plans.steps_to_run(plan)
-        failed = [
-            other for other in steps if other.state == types.JOB_STATE_FAILED and other.can_be_done
-        ]
-        return describe_steps(steps) + warnings(plan.later_steps, ()), failed[:_MAX_CHOICES]
-    return "", []
+    return await preview(context, request)
+
+
+def describe_done(shown: Preview) -> tuple[str, list[flow_api.PlannedStep]]:
+    """Describe the plan for marking one step as done.
+
+    Returns:
+        A pair: sentences that name the steps that would run, and a list of the other failed steps
+        that can be marked as done too. Both are empty if the broker would refuse the request.
+    """
+    if shown.plan is None:
+        return "", []
+    steps = retry_plans.steps_to_run(shown.plan)
+    failed = [step for step in steps if step.state == types.JOB_STATE_FAILED and step.can_be_done]
+    return describe_steps(steps) + shown.warnings, failed[:_MAX_CHOICES]

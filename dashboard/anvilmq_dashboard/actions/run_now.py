@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import secrets
 from typing import Final, NamedTuple
 
-from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values, repairing, tick_history
-from anvilmq_dashboard.actions import inputs
+from anvilmq.tooling import confirmations, proto_values, repairing, tick_history
+from anvilmq_dashboard.actions import questions
+from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
+from anvilmq_proto.v1.types_pb2 import Confirmation
 
 _UNDONE: Final = ("failed", "missed", "cancelled", "skipped")
 
@@ -29,62 +29,58 @@ class Finish(NamedTuple):
     form: dict[str, str]
     planned: scheduler_api.PlannedTick | None = None
     problem: str = ""
+    facts: frozenset[str] = frozenset()
 
 
 async def perform(context: Context) -> Response:
-    """Start a run, but ask first if the broker has a warning about it."""
+    """Ask about a run with its date and warnings. Once that is confirmed, start the run."""
     name = context.param("id")
-    if not context.param("confirmed"):
-        preview = scheduler_api.TriggerSchedulerRequest(name=name, dry_run=True)
-        response = await context.admin.trigger_scheduler(preview)
-        if response.warnings:
-            return await _ask(context, name, response)
-    await _check_shown_tick(context, name)
-    # The broker finds recent manual runs by sorting their keys.
-    run_key = f"dashboard-{context.info.now_at_ms}-{secrets.token_hex(4)}"
     stored = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
     time_zone = stored.scheduler.spec.schedule.time_zone or "UTC"
-    run = await context.admin.trigger_scheduler(
-        scheduler_api.TriggerSchedulerRequest(name=name, run_key=run_key)
-    )
-    day = tick_history.local_time(context.info.now_at_ms, time_zone).date()
+    question = questions.answered(context)
+    if question is None or question.confirmation is None:
+        return await _ask(context, name, time_zone)
+    shown = question.confirmation
+    # The broker finds recent manual runs by sorting their keys. One answer starts one run.
+    run_key = f"dashboard-{shown.shown_at_ms}-{context.param('confirmed')}"
+    request = scheduler_api.TriggerSchedulerRequest(name=name, run_key=run_key, confirmed=shown)
+    try:
+        run = await context.admin.trigger_scheduler(request)
+    except errors.RevisionMismatch:
+        return await _ask(context, name, time_zone)
+    verb = "This has already started" if run.existing else "Started"
     return context.render(
         "done.html",
-        message=f"Started a run of {name} for {day} in {time_zone}.",
+        message=f"{verb} a run of {name} for {shown.date} in {time_zone}.",
         link=f"/flows/{run.flow_id}" if run.flow_id else f"/jobs/{run.job_id}",
     )
 
 
-async def _check_shown_tick(context: Context, name: str) -> None:
-    """Refuse the run if the tick that the question showed now has another outcome."""
-    if not (tick := context.param("tick")):
-        return
-    to_ms = inputs.whole_number(tick, "tick", digits=15) + 1
-    request = scheduler_api.ListTicksRequest(name=name, to_at_ms=to_ms, page_size=1)
-    ticks = (await context.admin.list_ticks(request)).ticks
-    if not ticks or _outcome(ticks[0]) != context.param("seen"):
-        raise HTTPException(
-            409, "The tick has changed since it was shown, so no run was started. Check it again."
-        )
-
-
-async def _ask(
-    context: Context, name: str, preview: scheduler_api.TriggerSchedulerResponse
-) -> Response:
+async def _ask(context: Context, name: str, time_zone: str) -> Response:
     """Offer both choices if the latest tick is not done, and otherwise ask for confirmation."""
     now_ms = context.info.now_at_ms
+    date = tick_history.local_time(now_ms, time_zone).date().isoformat()
+    dry_run = scheduler_api.TriggerSchedulerRequest(name=name, dry_run=True)
+    preview = await context.admin.trigger_scheduler(dry_run)
+    shown = Confirmation(warnings=preview.warnings, date=date, shown_at_ms=now_ms)
     request = scheduler_api.ListTicksRequest(name=name, to_at_ms=now_ms + 1, page_size=1)
     page = await context.admin.list_ticks(request)
-    if not page.ticks or _outcome(page.ticks[0]) not in _UNDONE:
-        effect = " ".join(preview.warnings)
-        return context.render("confirm.html", verb="run", subject="scheduler", effect=effect)
+    if not (preview.warnings and page.ticks and _outcome(page.ticks[0]) in _UNDONE):
+        effect = " ".join([f"This starts a run for {date} in {time_zone}.", *preview.warnings])
+        question = Question(confirmation=shown)
+        return questions.ask(
+            context, "confirm.html", question, verb="run", subject="scheduler", effect=effect
+        )
     tick = page.ticks[0]
-    return context.render(
+    finish = await _plan_finish(context, name, tick)
+    return questions.ask(
+        context,
         "run_now.html",
+        Question(finish.facts, shown),
         name=name,
         tick=tick,
         time_zone=page.time_zone,
-        finish=await _plan_finish(context, name, tick),
+        finish=finish,
         warnings=[text for text in preview.warnings if text not in preview.latest_tick_warnings],
     )
 
@@ -113,7 +109,7 @@ async def _plan_finish(context: Context, name: str, tick: scheduler_api.Tick) ->
         return Finish(form, problem=error.message)
     if not plan.ticks:
         return Finish(form, problem="it cannot be repaired at present")
-    return Finish(form, plan.ticks[0])
+    return Finish(form, plan.ticks[0], facts=confirmations.facts_of_repair(plan))
 
 
 def _outcome(tick: scheduler_api.Tick) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -11,8 +10,8 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
-from anvilmq_dashboard.actions import jobs, retries
-from anvilmq_dashboard.presentation import outcomes
+from anvilmq_dashboard.actions import jobs, questions, retries
+from anvilmq_dashboard.actions.questions import Proposal, Question
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -38,6 +37,11 @@ class Run:
     time: str = ""
     text: str = ""
     problem: str = ""
+    proposal: Proposal[str] | None = None
+
+    @property
+    def facts(self) -> list[str]:
+        return [f"{self.job_id}: {fact}" for fact in self.proposal.facts] if self.proposal else []
 
 
 async def perform(context: Context) -> Response:
@@ -48,11 +52,18 @@ async def perform(context: Context) -> Response:
     runs = [await _load(context, job_id) for job_id in job_ids]
     flow_ids = [run.job_id for run in runs if run.job and run.job.flow_id]
     times = run_times.by_flow(await run_parameters.fetch(context.admin, flow_ids))
-    is_confirmed = bool(context.param("confirmed"))
     for run in runs:
         run.time = times.get(run.job_id, "")
-        await _apply(context, run, _retry if is_confirmed else _describe)
-    return context.render("run_retries.html", runs=runs, is_confirmed=is_confirmed)
+        await _propose(context, run, is_alone=len(runs) == 1)
+    facts = frozenset(fact for run in runs for fact in run.facts)
+    if not questions.is_confirmed(context, facts):
+        question = Question(facts)
+        return questions.ask(context, "run_retries.html", question, runs=runs, is_confirmed=False)
+    for run in runs:
+        await _retry(run)
+    return context.render(
+        "run_retries.html", runs=runs, is_confirmed=True, question_id="", change=""
+    )
 
 
 async def _load(context: Context, job_id: str) -> Run:
@@ -68,27 +79,31 @@ async def _load(context: Context, job_id: str) -> Run:
     return Run(job_id, job)
 
 
-async def _apply(
-    context: Context, run: Run, action: Callable[[Context, types.Job], Awaitable[str]]
-) -> None:
-    """Record the action's text or its error in the run, so that one error does not hide others."""
-    if run.job is None or run.problem:
+async def _propose(context: Context, run: Run, *, is_alone: bool) -> None:
+    """Record the plan or its error in the run, so that one error does not hide others."""
+    job = run.job
+    if job is None or run.problem:
         return
     try:
-        run.text = await action(context, run.job)
+        if job.flow_id:
+            plan = await retries.fetch_plan(context, flow_api.RetryFlowRequest(flow_id=job.job_id))
+            preview = retries.Preview(plan, is_alone)
+            effect = retries.describe_plan(plan)
+            run.proposal = retries.propose_planned_retry(context, job, preview, effect)
+            run.text = run.proposal.text
+        else:
+            # Unlike the proposal, this raises the error that would refuse the retry.
+            await retries.fetch_plan(context, job_api.RetryJobRequest(job_id=job.job_id))
+            run.proposal = await jobs.propose_with_message("retry", context, job, is_alone=is_alone)
+            run.text = f"The job will run again.{run.proposal.warnings}"
     except errors.CallError as error:
         run.problem = error.message
 
 
-async def _describe(context: Context, job: types.Job) -> str:
-    if job.flow_id:
-        request = flow_api.RetryFlowRequest(flow_id=job.job_id)
-        return retries.describe_plan(await retries.fetch_plan(context, request))
-    plan = await retries.fetch_plan(context, job_api.RetryJobRequest(job_id=job.job_id))
-    return f"The job will run again.{retries.warnings(plan.later_steps, plan.warnings)}"
-
-
-async def _retry(context: Context, job: types.Job) -> str:
-    if job.flow_id:
-        return await retries.retry_flow(context, job.job_id)
-    return outcomes.describe("retry", await jobs.VERBS["retry"](context, job))
+async def _retry(run: Run) -> None:
+    if run.proposal is None:
+        return
+    try:
+        run.text = await run.proposal.apply()
+    except errors.CallError as error:
+        run.problem = error.message

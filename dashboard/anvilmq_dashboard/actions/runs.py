@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Container
-from contextlib import suppress
+from collections.abc import Container, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -14,13 +13,15 @@ from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
-from anvilmq_dashboard.actions import earlier_runs
+from anvilmq_dashboard.actions import earlier_runs, inputs, questions
 from anvilmq_dashboard.actions.earlier_runs import EarlierRun
+from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.presentation import remedies
 from anvilmq_dashboard.presentation.formats import enum_field, shorten
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
 from anvilmq_proto.v1.flow_service_pb2 import RunTime
+from anvilmq_proto.v1.types_pb2 import Confirmation
 
 _TIME_INPUTS: Final = {"run_time_ms": "at", "time_zone": "time_zone"}
 """The form's input for each field of the request."""
@@ -69,7 +70,7 @@ class Field(NamedTuple):
         except (msgspec.DecodeError, RecursionError) as error:
             if self.type in _EXAMPLES:
                 raise ValueError(f"Enter {_EXAMPLES[self.type]}.") from None
-            problem = str(error).removeprefix("JSON is malformed: ")
+            problem = inputs.json_problem(encoded) or str(error)
             raise ValueError(f"Enter a JSON {self.type}: {problem}.") from None
         return msgspec.Raw(encoded)
 
@@ -114,11 +115,13 @@ def _render(
     problems: dict[str, str] | None = None,
     notice: str = "",
     time_notice: str = "",
+    warnings: Sequence[str] = (),
     status: int = 200,
 ) -> Response:
     """Show the form. `form` has the text of each input, and `problems` has its error message, both
-    by input name.
+    by input name. `warnings` are those of the broker that the notice has.
     """
+    shown = Confirmation(warnings=warnings, shown_at_ms=context.info.now_at_ms)
     return context.render(
         "run.html",
         status=status,
@@ -129,6 +132,7 @@ def _render(
         problems=problems or {},
         notice=notice,
         time_notice=time_notice,
+        question_id=questions.remember(context, Question(confirmation=shown)),
     )
 
 
@@ -145,10 +149,10 @@ def _repeat_time(earlier: EarlierRun) -> tuple[dict[str, str], str]:
         warning = " That run did not record its time zone, so check the one below."
     local = run_times.local_time(run_time)
     precision = "milliseconds" if local.microsecond else "seconds"
-    inputs = {"at": local.isoformat(timespec=precision), "time_zone": run_time.time_zone}
+    time_inputs = {"at": local.isoformat(timespec=precision), "time_zone": run_time.time_zone}
     date = earlier_runs.date_of(run_time)
     return (
-        inputs,
+        time_inputs,
         f"That run was for {date}, and so is the new one unless you change its time.{warning}",
     )
 
@@ -202,6 +206,7 @@ async def start(context: Context) -> Response:
     form = dict(await context.form())
     values, problems = _parse_parameters(fields, form)
     notice = ""
+    warnings: Sequence[str] = ()
     time_zone = form.get("time_zone", "").strip()
     try:
         run_time_ms = _run_time_ms(form.get("at", "").strip(), time_zone)
@@ -224,10 +229,10 @@ async def start(context: Context) -> Response:
         if earlier is not None:
             request.repeats_flow_id = earlier.flow.root.job.job_id
         try:
-            notice = await _check_ticks(context, request, form)
-            if not notice:
-                run = await context.admin.run_flow_template(request)
-                return RedirectResponse(f"/flows/{run.flow_id}", 303)
+            flow_id = await _start_as_shown(context, request, form)
+            if flow_id:
+                return RedirectResponse(f"/flows/{flow_id}", 303)
+            notice, warnings = await _review(context, request)
         except errors.AlreadyExists:
             # The run key is an idempotency key, which the form gets when it is opened.
             notice = "This form has already started a run with other values. Submit it again to start another run."
@@ -236,28 +241,48 @@ async def start(context: Context) -> Response:
             problems = _problem_by_input(error, values)
             if not problems:
                 raise
-    return _render(context, fields, form, earlier, problems=problems, notice=notice, status=400)
+    return _render(
+        context,
+        fields,
+        form,
+        earlier,
+        problems=problems,
+        notice=notice,
+        warnings=warnings,
+        status=400,
+    )
 
 
-async def _check_ticks(
+async def _start_as_shown(
     context: Context, request: template_api.RunFlowTemplateRequest, form: dict[str, str]
 ) -> str:
-    """Return a notice if the run may repeat the work of a tick, unless the user has seen it.
+    """Start the run and return its ID, or return "" if it has a date or warning to confirm."""
+    question = questions.answered(context)
+    shown = question.confirmation if question and question.confirmation else Confirmation()
+    request.confirmed.CopyFrom(Confirmation(warnings=shown.warnings))
+    if shown.shown_at_ms and not form.get("at", "").strip():
+        # The form has shown the run as being for today.
+        request.confirmed.date = _date_of(request, shown.shown_at_ms)
+    try:
+        return (await context.admin.run_flow_template(request)).flow_id
+    except errors.RevisionMismatch:
+        return ""
 
-    `form` records the warnings, so that submitting it again starts the run.
-    """
-    if not request.run_time_ms:
-        return ""
-    preview = template_api.RunFlowTemplateRequest(dry_run=True)
-    preview.MergeFrom(request)
-    warnings = ""
-    # A dry run ignores the run key, so it can conflict with the run that this form has started.
-    with suppress(errors.AlreadyExists):
-        warnings = " ".join((await context.admin.run_flow_template(preview)).warnings)
-    if warnings in ("", form.get("seen_warnings")):
-        return ""
-    form["seen_warnings"] = warnings
-    return f"{remedies.with_buttons(warnings)} Click Start again to run it anyway."
+
+async def _review(
+    context: Context, request: template_api.RunFlowTemplateRequest
+) -> tuple[str, Sequence[str]]:
+    """Return a notice with a run's date and warnings, and those warnings."""
+    request.ClearField("confirmed")
+    request.dry_run = True
+    warnings = (await context.admin.run_flow_template(request)).warnings
+    date = _date_of(request, request.run_time_ms or context.info.now_at_ms)
+    sentences = [f"The run is for {date}.", *warnings, "Click Start again to run it anyway."]
+    return remedies.with_buttons(" ".join(sentences)), warnings
+
+
+def _date_of(request: template_api.RunFlowTemplateRequest, at_ms: int) -> str:
+    return earlier_runs.date_of(RunTime(at_ms=at_ms, time_zone=request.time_zone))
 
 
 def _check_old_dates(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterable
 from typing import Final
 
 from starlette.exceptions import HTTPException
@@ -10,7 +10,8 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.tooling.action_pages import ActionResult
-from anvilmq_dashboard.actions import jobs, retries
+from anvilmq_dashboard.actions import jobs, questions
+from anvilmq_dashboard.actions.questions import Proposal, Question
 from anvilmq_dashboard.presentation import outcomes
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
@@ -31,55 +32,54 @@ async def perform(context: Context) -> Response:
     job_ids = sorted({value for name, value in form if name == "job"})
     if not 1 <= len(job_ids) <= _MAX_JOBS:
         raise HTTPException(400, f"Select from 1 to {_MAX_JOBS} jobs.")
-    if not context.param("confirmed"):
-        selected = await _load_existing(context, job_ids)
-        if effect := await _describe(context, verb, selected):
-            return context.render(
-                "selection.html",
-                verb=verb,
-                job_ids=job_ids,
-                jobs=[(job, jobs.version_of(job)) for job in selected],
-                effect=effect,
-            )
-    # A parent waits only for the children that are unfinished when it is retried. A child is newer
-    # than its parent, but its dead letter is older.
-    if verb == "retry":
-        job_ids.reverse()
-    fields = dict(form)
+    proposals: dict[str, Proposal[ActionResult]] = {}
+    selected = []
     result = ActionResult()
     for job_id in job_ids:
-        result += await _apply(context, verb, job_id, fields.get(f"seen-{job_id}", ""))
+        try:
+            job = await jobs.load(context, job_id)
+            proposals[job_id] = await jobs.propose(context, verb, job, is_alone=len(job_ids) == 1)
+            selected.append(job)
+        except errors.CallError as error:
+            result += _skipped(error.reason, error.message)
+    effect = _describe(verb, selected, proposals.values())
+    is_answered = questions.answered(context) is not None
+    if effect and not is_answered:
+        facts = frozenset(fact for one in proposals.items() for fact in _facts_of(*one))
+        values = {"verb": verb, "job_ids": job_ids, "jobs": selected, "effect": effect}
+        return questions.ask(context, "selection.html", Question(facts), **values)
+    # A parent waits only for the children that are unfinished when it is retried. A child is newer
+    # than its parent, but its dead letter is older.
+    for job_id, proposal in sorted(proposals.items(), reverse=verb == "retry"):
+        if is_answered and not questions.is_confirmed(context, _facts_of(job_id, proposal)):
+            result += _skipped(
+                "CHANGED", f"job {job_id} has changed since the confirmation was shown"
+            )
+            continue
+        try:
+            result += await proposal.apply()
+        except errors.CallError as error:
+            result += _skipped(error.reason, error.message)
     return context.render("done.html", message=outcomes.describe(verb, result))
 
 
-async def _load_existing(context: Context, job_ids: list[str]) -> list[types.Job]:
-    selected = []
-    for job_id in job_ids:
-        # The action itself reports a job that cannot be read.
-        with suppress(errors.NotFound, errors.PermissionDenied, errors.InvalidArgument):
-            selected.append(await jobs.load(context, job_id))
-    return selected
+def _facts_of(job_id: str, proposal: Proposal[ActionResult]) -> list[str]:
+    """Name the job in each fact, because a warning about one job does not cover another."""
+    return [job_id, *(f"{job_id}: {fact}" for fact in proposal.facts)]
 
 
-async def _describe(context: Context, verb: str, selected: list[types.Job]) -> str:
+def _describe(
+    verb: str, selected: list[types.Job], proposals: Iterable[Proposal[ActionResult]]
+) -> str:
     """Return what the user must confirm first, or "" if the action can start at once."""
     if verb not in ("retry", "redrive"):
         return _EFFECTS.get(verb, "")
-    warnings = [await retries.preview_job(context, verb, job.job_id) for job in selected]
+    warnings = [proposal.warnings for proposal in proposals]
     completed = sum(job.state == types.JOB_STATE_COMPLETED for job in selected)
     if completed and verb == "retry":
         warnings.insert(0, f"This repeats the work of {plural(completed, 'completed job')}.")
     return "".join(dict.fromkeys(warnings)).lstrip()
 
 
-async def _apply(context: Context, verb: str, job_id: str, seen: str) -> ActionResult:
-    """Act on one job, unless it has changed since the confirmation showed it as `seen`."""
-    try:
-        job = await jobs.load(context, job_id)
-        # A cancellation reports by itself that a job has finished.
-        if verb != "cancel" and seen not in ("", jobs.version_of(job)):
-            reason = f"job {job_id} has changed since the confirmation was shown"
-            return ActionResult(skipped=1, skip_reasons={"CHANGED": reason})
-        return await jobs.VERBS[verb](context, job)
-    except errors.CallError as error:
-        return ActionResult(skipped=1, skip_reasons={error.reason: error.message})
+def _skipped(reason: str, message: str) -> ActionResult:
+    return ActionResult(skipped=1, skip_reasons={reason: message})

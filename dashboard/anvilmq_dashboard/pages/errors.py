@@ -1,4 +1,4 @@
-"""Failed and retrying jobs, grouped by their error."""
+"""Failed and retrying jobs, grouped by their error, or those of one group by their message."""
 
 from __future__ import annotations
 
@@ -34,6 +34,7 @@ async def _group_errors(context: Context) -> ListJobsResponse:
     request = ListJobsRequest(
         filter=filters.jobs(context),
         group_errors=True,
+        split_messages=bool(context.param("error")),
         scan_limit=_JOBS_PER_CALL,
         page_token=context.param("page"),
     )
@@ -44,6 +45,5 @@ async def _group_errors(context: Context) -> ListJobsResponse:
         request.page_token = response.next_page_token
         if not request.page_token:
             break
-    return ListJobsResponse(
-        error_groups=error_groups.combine(groups), next_page_token=request.page_token
-    )
+    combine = error_groups.merge if request.split_messages else error_groups.combine
+    return ListJobsResponse(error_groups=combine(groups), next_page_token=request.page_token)

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
 
-from anvilmq.tooling import timeline
+from anvilmq import errors
+from anvilmq.tooling import run_times, timeline
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import formats
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.flow_service_pb2 import RunTime
 from anvilmq_proto.v1.queue_service_pb2 import Queue
+from anvilmq_proto.v1.scheduler_service_pb2 import ListTicksRequest
 
 # A filter without an index scans jobs. The first scan is short so that the page appears quickly.
 # The browser then requests longer scans until it has a full page.
@@ -30,10 +34,7 @@ async def index(context: Context) -> Response:
         job_filter = filters.jobs(context)
     except HTTPException as error:
         return await _show_invalid_filter(context, error.detail)
-    job = await lookups.find_job(context, job_filter.search.upper())
-    if not job:
-        job = await lookups.find_by_custom_id(context, job_filter)
-    if job:
+    if job := await lookups.find_job(context, job_filter.search.upper()):
         return RedirectResponse(f"/jobs/{job.job_id}", 303)
     lists_finished_jobs = context.param("state") in ("completed", "failed", "cancelled")
     scan_limit = _LATER_SCAN if context.param("page") else _FIRST_SCAN
@@ -46,8 +47,15 @@ async def index(context: Context) -> Response:
         scan_limit=scan_limit,
         **filters.paging(context),
     )
-    page, queues = await asyncio.gather(
-        context.admin.list_jobs(request), lookups.list_queues(context)
+    try:
+        page = await context.admin.list_jobs(request)
+    except errors.InvalidArgument as error:
+        if error.metadata.get("field") != "filter.search":
+            raise
+        problem = error.message.removeprefix("filter.search: ")
+        return await _show_invalid_filter(context, f"The search text {problem}.")
+    exact, queues = await asyncio.gather(
+        lookups.find_by_custom_id(context, job_filter), lookups.list_queues(context)
     )
     selected = filters.selected(context, "job")
     # The number of jobs in each state comes from the queues' counters, which ignore other filters.
@@ -61,6 +69,7 @@ async def index(context: Context) -> Response:
         "jobs.html",
         page=page,
         listing=request,
+        exact=exact,
         queues=queues.queues,
         counts=counts,
         selected=selected,
@@ -104,7 +113,29 @@ def _dead_letter_queues(queues: Sequence[Queue]) -> set[str]:
 async def show(context: Context) -> Response:
     job, lines = await asyncio.gather(_load_job(context), _load_log(context))
     blocker = await lookups.find_job(context, job.wait.holder_job_id or job.caused_by_job_id)
-    return context.render("job.html", job=job, lines=lines, blocker=blocker, timeline=timeline)
+    return context.render(
+        "job.html",
+        job=job,
+        lines=lines,
+        blocker=blocker,
+        timeline=timeline,
+        scheduled_for=await _describe_tick(context, job),
+    )
+
+
+async def _describe_tick(context: Context, job: types.Job) -> str:
+    """Return the time that a scheduled job is for, in the zone that gives it its date."""
+    if not job.tick_at_ms:
+        return ""
+    time = RunTime(at_ms=job.tick_at_ms)
+    request = ListTicksRequest(
+        name=job.scheduler, from_at_ms=job.tick_at_ms, to_at_ms=job.tick_at_ms + 1
+    )
+    with suppress(errors.NotFound, errors.PermissionDenied, errors.InvalidArgument):
+        page = await context.admin.list_ticks(request)
+        earlier_zone = page.ticks[0].time_zone if page.ticks else ""
+        time.time_zone = earlier_zone or page.time_zone
+    return run_times.describe(time)
 
 
 async def download(context: Context) -> Response:

@@ -66,15 +66,14 @@ async def find_job(context: Context, job_id: str) -> types.Job | None:
     return None
 
 
-async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> types.Job | None:
-    """Return the job whose custom ID is the search text, unless several queues have one."""
+async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> list[types.Job]:
+    """Return the jobs whose custom ID is the search text, which a scan may take long to reach."""
     if job_filter.search:
         exact = job_api.JobFilter(queue=job_filter.queue, custom_id=job_filter.search)
         with suppress(errors.PermissionDenied, errors.InvalidArgument):
-            request = job_api.ListJobsRequest(filter=exact, page_size=2)
-            response = await context.admin.list_jobs(request)
-            return response.jobs[0] if len(response.jobs) == 1 else None
-    return None
+            request = job_api.ListJobsRequest(filter=exact, page_size=10)
+            return list((await context.admin.list_jobs(request)).jobs)
+    return []
 
 
 async def load_details(

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from anvilmq.monitoring.problems import listing, queue_rules, snapshot
+from anvilmq import errors
+from anvilmq.monitoring.problems import queue_rules, snapshot
 from anvilmq.tooling import health
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import problem_rows
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
+from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest
 
 
 async def index(context: Context) -> Response:
@@ -21,7 +23,13 @@ async def index(context: Context) -> Response:
 
 async def show(context: Context) -> Response:
     request = queue_api.GetQueueRequest(queue=context.param("name"), count_due_as_waiting=True)
-    queue = (await context.admin.get_queue(request)).queue
+    try:
+        queue = (await context.admin.get_queue(request)).queue
+    except errors.QueueNotFound:
+        workers = ListWorkersRequest(queue=request.queue, count_only=True)
+        worker_count = (await context.admin.list_workers(workers)).count
+        status = 200 if worker_count else 404
+        return context.render("new_queue.html", status=status, worker_count=worker_count)
     [report], activity, _ = await lookups.load_details(context, [queue], [queue])
     dead_letter_queues: set[str] = set()
     if "no_worker" in health.queue_conditions(queue):

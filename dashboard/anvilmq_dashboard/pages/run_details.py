@@ -7,7 +7,14 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import failed_steps, proto_values, run_parameters, run_times, workspace_expiry
+from anvilmq.tooling import (
+    failed_steps,
+    flow_steps,
+    proto_values,
+    run_parameters,
+    run_times,
+    workspace_expiry,
+)
 from anvilmq_dashboard.pages import flow_templates, lookups
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
@@ -34,6 +41,7 @@ class RunDetails(NamedTuple):
         logs: The logs of the first failed jobs.
         files_expire_ms: When the workspace of an unsuccessful run expires, or 0.
         waiting: One waiting job from each of the run's first queues, with its reason.
+        interrupted: The steps and items that were cancelled after they had started.
     """
 
     root: types.Job
@@ -48,6 +56,7 @@ class RunDetails(NamedTuple):
     files_expire_ms: int
     waiting: list[types.Job]
     has_active_job: bool
+    interrupted: list[flow_steps.FlowStep]
 
 
 async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
@@ -81,6 +90,11 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
         files_expire_ms=await workspace_expiry.fetch_ms(context.admin, flow.root),
         waiting=await _load_waiting(context, jobs),
         has_active_job=flow.counts.active > 0,
+        interrupted=[
+            step
+            for step in flow_steps.outline(flow.root, fold=False)
+            if step.phase == "cancelled" and step.job.starts and not step.job.jobless
+        ],
     )
 
 

@@ -51,4 +51,12 @@ async def show(request: Request, error: Exception) -> Response:
         status = status_of(error)
         message = error.message if isinstance(error, errors.CallError) else str(error)
     title = _TITLES.get(status, "The request failed")
-    return render(request, "error.html", status, title=title, message=message, code=status)
+    return render(
+        request,
+        "error.html",
+        status,
+        title=title,
+        message=message,
+        code=status,
+        has_session=bool(sign_in.session_id(request)),
+    )

@@ -22,7 +22,7 @@ MAX_SESSIONS: Final = 200
 
 
 class Session:
-    """A connection that sends one user's token, and that user's bulk operations."""
+    """A connection that sends one user's token, and that user's bulk operations and questions."""
 
     def __init__(self, transport: Transport, timeout_s: float | None) -> None:
         self.transport = transport
@@ -30,6 +30,7 @@ class Session:
         self.token_name = ""
         self.expires_at = time.monotonic() + LIFETIME_S
         self.operations: dict[str, Any] = {}
+        self.questions: dict[str, Any] = {}
 
 
 class Sessions:

@@ -449,7 +449,7 @@ class DecideApprovalResponse(_message.Message):
     def __init__(self, decision: _Optional[_Union[Decision, _Mapping]] = ..., existing: _Optional[bool] = ...) -> None: ...
 
 class RetryFlowRequest(_message.Message):
-    __slots__ = ("flow_id", "reset_attempts", "done_step", "done_result_json", "done_steps", "done_results_json", "force")
+    __slots__ = ("flow_id", "reset_attempts", "done_step", "done_result_json", "done_steps", "done_results_json", "force", "confirmed")
     class DoneResultsJsonEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -464,6 +464,7 @@ class RetryFlowRequest(_message.Message):
     DONE_STEPS_FIELD_NUMBER: _ClassVar[int]
     DONE_RESULTS_JSON_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     flow_id: str
     reset_attempts: bool
     done_step: str
@@ -471,7 +472,8 @@ class RetryFlowRequest(_message.Message):
     done_steps: _containers.RepeatedScalarFieldContainer[str]
     done_results_json: _containers.ScalarMap[str, str]
     force: bool
-    def __init__(self, flow_id: _Optional[str] = ..., reset_attempts: _Optional[bool] = ..., done_step: _Optional[str] = ..., done_result_json: _Optional[str] = ..., done_steps: _Optional[_Iterable[str]] = ..., done_results_json: _Optional[_Mapping[str, str]] = ..., force: _Optional[bool] = ...) -> None: ...
+    confirmed: _types_pb2.Confirmation
+    def __init__(self, flow_id: _Optional[str] = ..., reset_attempts: _Optional[bool] = ..., done_step: _Optional[str] = ..., done_result_json: _Optional[str] = ..., done_steps: _Optional[_Iterable[str]] = ..., done_results_json: _Optional[_Mapping[str, str]] = ..., force: _Optional[bool] = ..., confirmed: _Optional[_Union[_types_pb2.Confirmation, _Mapping]] = ...) -> None: ...
 
 class RetryFlowResponse(_message.Message):
     __slots__ = ("retried_count", "pinned_templates", "later_steps", "warnings", "already_done_steps", "other_failed_steps", "other_failed_count")

@@ -163,7 +163,7 @@ class DeleteFlowTemplateResponse(_message.Message):
     def __init__(self, deleted: _Optional[bool] = ...) -> None: ...
 
 class RunFlowTemplateRequest(_message.Message):
-    __slots__ = ("template", "parameters_json", "run_key", "headers", "dry_run", "expected_spec_hash", "version", "reported_by_caller", "run_time_ms", "time_zone", "repeats_flow_id")
+    __slots__ = ("template", "parameters_json", "run_key", "headers", "dry_run", "expected_spec_hash", "version", "reported_by_caller", "run_time_ms", "time_zone", "repeats_flow_id", "confirmed")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -182,6 +182,7 @@ class RunFlowTemplateRequest(_message.Message):
     RUN_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
     REPEATS_FLOW_ID_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     template: str
     parameters_json: str
     run_key: str
@@ -193,7 +194,8 @@ class RunFlowTemplateRequest(_message.Message):
     run_time_ms: int
     time_zone: str
     repeats_flow_id: str
-    def __init__(self, template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., run_key: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., dry_run: _Optional[bool] = ..., expected_spec_hash: _Optional[str] = ..., version: _Optional[str] = ..., reported_by_caller: _Optional[bool] = ..., run_time_ms: _Optional[int] = ..., time_zone: _Optional[str] = ..., repeats_flow_id: _Optional[str] = ...) -> None: ...
+    confirmed: _types_pb2.Confirmation
+    def __init__(self, template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., run_key: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., dry_run: _Optional[bool] = ..., expected_spec_hash: _Optional[str] = ..., version: _Optional[str] = ..., reported_by_caller: _Optional[bool] = ..., run_time_ms: _Optional[int] = ..., time_zone: _Optional[str] = ..., repeats_flow_id: _Optional[str] = ..., confirmed: _Optional[_Union[_types_pb2.Confirmation, _Mapping]] = ...) -> None: ...
 
 class RunFlowTemplateResponse(_message.Message):
     __slots__ = ("flow_id", "existing", "content_hash", "rendered", "warnings")

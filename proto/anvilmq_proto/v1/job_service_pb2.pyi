@@ -125,7 +125,7 @@ class GetJobResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., pinned_spec_hashes: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class JobFilter(_message.Message):
-    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search", "search_contents", "error", "error_group", "retrying", "finished_after_at_ms", "worker_id", "custom_id", "prioritized", "priority", "due_before_at_ms", "custom_ids")
+    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search", "search_contents", "error", "error_group", "retrying", "finished_after_at_ms", "worker_id", "custom_id", "prioritized", "priority", "due_before_at_ms", "custom_ids", "job_ids", "error_message")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -156,6 +156,8 @@ class JobFilter(_message.Message):
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     DUE_BEFORE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     CUSTOM_IDS_FIELD_NUMBER: _ClassVar[int]
+    JOB_IDS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     name: str
@@ -179,10 +181,12 @@ class JobFilter(_message.Message):
     priority: int
     due_before_at_ms: int
     custom_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: _Optional[bool] = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: _Optional[bool] = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., custom_id: _Optional[str] = ..., prioritized: _Optional[bool] = ..., priority: _Optional[int] = ..., due_before_at_ms: _Optional[int] = ..., custom_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    job_ids: _containers.RepeatedScalarFieldContainer[str]
+    error_message: str
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: _Optional[bool] = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: _Optional[bool] = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., custom_id: _Optional[str] = ..., prioritized: _Optional[bool] = ..., priority: _Optional[int] = ..., due_before_at_ms: _Optional[int] = ..., custom_ids: _Optional[_Iterable[str]] = ..., job_ids: _Optional[_Iterable[str]] = ..., error_message: _Optional[str] = ...) -> None: ...
 
 class ListJobsRequest(_message.Message):
-    __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit", "by_finish_time", "include_previews", "group_errors", "skip", "omit_payloads")
+    __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit", "by_finish_time", "include_previews", "group_errors", "skip", "omit_payloads", "split_messages")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     OLDEST_FIRST_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
@@ -195,6 +199,7 @@ class ListJobsRequest(_message.Message):
     GROUP_ERRORS_FIELD_NUMBER: _ClassVar[int]
     SKIP_FIELD_NUMBER: _ClassVar[int]
     OMIT_PAYLOADS_FIELD_NUMBER: _ClassVar[int]
+    SPLIT_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     oldest_first: bool
     view: _types_pb2.JobView
@@ -207,7 +212,8 @@ class ListJobsRequest(_message.Message):
     group_errors: bool
     skip: int
     omit_payloads: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: _Optional[bool] = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: _Optional[bool] = ..., scan_limit: _Optional[int] = ..., by_finish_time: _Optional[bool] = ..., include_previews: _Optional[bool] = ..., group_errors: _Optional[bool] = ..., skip: _Optional[int] = ..., omit_payloads: _Optional[bool] = ...) -> None: ...
+    split_messages: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: _Optional[bool] = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: _Optional[bool] = ..., scan_limit: _Optional[int] = ..., by_finish_time: _Optional[bool] = ..., include_previews: _Optional[bool] = ..., group_errors: _Optional[bool] = ..., skip: _Optional[int] = ..., omit_payloads: _Optional[bool] = ..., split_messages: _Optional[bool] = ...) -> None: ...
 
 class ErrorGroup(_message.Message):
     __slots__ = ("pattern", "failed_count", "retrying_count", "first_at_ms", "last_at_ms", "last_error", "last_job_id", "queues", "names", "messages")
@@ -344,7 +350,7 @@ class CancelJobResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: _Optional[bool] = ..., ended_before: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryJobRequest(_message.Message):
-    __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo", "restart", "force")
+    __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo", "restart", "force", "confirmed")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     IF_STATE_FIELD_NUMBER: _ClassVar[int]
@@ -352,6 +358,7 @@ class RetryJobRequest(_message.Message):
     LIFO_FIELD_NUMBER: _ClassVar[int]
     RESTART_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     reset_attempts: bool
     if_state: _types_pb2.JobState
@@ -359,7 +366,8 @@ class RetryJobRequest(_message.Message):
     lifo: bool
     restart: bool
     force: bool
-    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: _Optional[bool] = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: _Optional[bool] = ..., lifo: _Optional[bool] = ..., restart: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
+    confirmed: _types_pb2.Confirmation
+    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: _Optional[bool] = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: _Optional[bool] = ..., lifo: _Optional[bool] = ..., restart: _Optional[bool] = ..., force: _Optional[bool] = ..., confirmed: _Optional[_Union[_types_pb2.Confirmation, _Mapping]] = ...) -> None: ...
 
 class RetryJobResponse(_message.Message):
     __slots__ = ("state", "later_steps", "pinned_templates", "warnings")
@@ -374,14 +382,16 @@ class RetryJobResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RedriveJobRequest(_message.Message):
-    __slots__ = ("job_id", "dry_run", "force")
+    __slots__ = ("job_id", "dry_run", "force", "confirmed")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     dry_run: bool
     force: bool
-    def __init__(self, job_id: _Optional[str] = ..., dry_run: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
+    confirmed: _types_pb2.Confirmation
+    def __init__(self, job_id: _Optional[str] = ..., dry_run: _Optional[bool] = ..., force: _Optional[bool] = ..., confirmed: _Optional[_Union[_types_pb2.Confirmation, _Mapping]] = ...) -> None: ...
 
 class RedriveJobResponse(_message.Message):
     __slots__ = ("job_id", "queue", "state", "later_steps", "warnings", "already_retried")

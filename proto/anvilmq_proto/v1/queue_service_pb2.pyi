@@ -261,7 +261,7 @@ class RateLimitForResponse(_message.Message):
     def __init__(self, until_at_ms: _Optional[int] = ...) -> None: ...
 
 class DrainQueueRequest(_message.Message):
-    __slots__ = ("queue", "include_delayed", "limit", "dry_run", "page_token", "include_started", "remove_parents")
+    __slots__ = ("queue", "include_delayed", "limit", "dry_run", "page_token", "include_started", "remove_parents", "before_at_ms")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_DELAYED_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -269,6 +269,7 @@ class DrainQueueRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_STARTED_FIELD_NUMBER: _ClassVar[int]
     REMOVE_PARENTS_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     include_delayed: bool
     limit: int
@@ -276,7 +277,8 @@ class DrainQueueRequest(_message.Message):
     page_token: str
     include_started: bool
     remove_parents: bool
-    def __init__(self, queue: _Optional[str] = ..., include_delayed: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., include_started: _Optional[bool] = ..., remove_parents: _Optional[bool] = ...) -> None: ...
+    before_at_ms: int
+    def __init__(self, queue: _Optional[str] = ..., include_delayed: _Optional[bool] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., include_started: _Optional[bool] = ..., remove_parents: _Optional[bool] = ..., before_at_ms: _Optional[int] = ...) -> None: ...
 
 class DrainQueueResponse(_message.Message):
     __slots__ = ("removed_count", "more", "next_page_token", "skipped_count", "skip_reasons")
@@ -300,7 +302,7 @@ class DrainQueueResponse(_message.Message):
     def __init__(self, removed_count: _Optional[int] = ..., more: _Optional[bool] = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class CleanQueueRequest(_message.Message):
-    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token", "include_ids", "prioritized", "remove_parents", "keep_for_parent")
+    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token", "include_ids", "prioritized", "remove_parents", "keep_for_parent", "before_at_ms")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
     OLDER_THAN_MS_FIELD_NUMBER: _ClassVar[int]
@@ -313,6 +315,7 @@ class CleanQueueRequest(_message.Message):
     PRIORITIZED_FIELD_NUMBER: _ClassVar[int]
     REMOVE_PARENTS_FIELD_NUMBER: _ClassVar[int]
     KEEP_FOR_PARENT_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     older_than_ms: int
@@ -325,7 +328,8 @@ class CleanQueueRequest(_message.Message):
     prioritized: bool
     remove_parents: bool
     keep_for_parent: bool
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., include_ids: _Optional[bool] = ..., prioritized: _Optional[bool] = ..., remove_parents: _Optional[bool] = ..., keep_for_parent: _Optional[bool] = ...) -> None: ...
+    before_at_ms: int
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: _Optional[bool] = ..., page_token: _Optional[str] = ..., include_ids: _Optional[bool] = ..., prioritized: _Optional[bool] = ..., remove_parents: _Optional[bool] = ..., keep_for_parent: _Optional[bool] = ..., before_at_ms: _Optional[int] = ...) -> None: ...
 
 class CleanQueueResponse(_message.Message):
     __slots__ = ("removed_count", "skipped_count", "more", "next_page_token", "skip_reasons", "removed_ids")
@@ -602,12 +606,21 @@ class PauseGroupResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class ResumeGroupRequest(_message.Message):
-    __slots__ = ("queue", "group_id")
+    __slots__ = ("queue", "group_id", "confirmed")
+    class Blocks(_message.Message):
+        __slots__ = ("paused", "halted_by_job_id")
+        PAUSED_FIELD_NUMBER: _ClassVar[int]
+        HALTED_BY_JOB_ID_FIELD_NUMBER: _ClassVar[int]
+        paused: bool
+        halted_by_job_id: str
+        def __init__(self, paused: _Optional[bool] = ..., halted_by_job_id: _Optional[str] = ...) -> None: ...
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     queue: str
     group_id: str
-    def __init__(self, queue: _Optional[str] = ..., group_id: _Optional[str] = ...) -> None: ...
+    confirmed: ResumeGroupRequest.Blocks
+    def __init__(self, queue: _Optional[str] = ..., group_id: _Optional[str] = ..., confirmed: _Optional[_Union[ResumeGroupRequest.Blocks, _Mapping]] = ...) -> None: ...
 
 class ResumeGroupResponse(_message.Message):
     __slots__ = ()

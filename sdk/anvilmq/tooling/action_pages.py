@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import batched
 from typing import Any, Final
 
 import msgspec
@@ -33,6 +34,7 @@ _RPCS: Final[Mapping[type, tuple[Callable[[Admin, Any], Awaitable[Any]], str]]] 
     queue.ObliterateQueueRequest: (Admin.obliterate_queue, "removed_count"),
 }
 """The method for each request type, and the response field that counts the changed jobs."""
+_IDS_PER_CALL: Final = 1_000
 
 
 class ActionResult(msgspec.Struct, frozen=True):
@@ -94,20 +96,38 @@ class ActionResult(msgspec.Struct, frozen=True):
 
 
 class ActionPages:
-    """One bulk action. Call `send` while `more` is true. `result` holds the totals so far."""
+    """One bulk action. Call `send` while `more` is true. `result` holds the totals so far.
 
-    def __init__(self, request: Request, *, dry_run: bool = False) -> None:
+    Args:
+        job_ids: If set, only these of a filter's matches are affected. They are oldest first.
+    """
+
+    def __init__(
+        self, request: Request, *, dry_run: bool = False, job_ids: Sequence[str] | None = None
+    ) -> None:
         self._request = copy.deepcopy(request)
         self._request.dry_run = dry_run
+        self._batches = batched(job_ids or (), _IDS_PER_CALL, strict=False)
         self.result = ActionResult()
-        self.more = True
+        self.more = job_ids is None or self._select_next_batch()
+
+    def _select_next_batch(self) -> bool:
+        batch = next(self._batches, None)
+        if batch is None:
+            return False
+        assert isinstance(self._request, FilterRequest)
+        self._request.filter.job_ids[:] = batch
+        self._request.page_token = ""
+        return True
 
     async def send(self, admin: Admin) -> None:
         """Process the next page. A failed call is not retried, because its counts would be lost."""
+        if not self.more:
+            return
         call, count_field = _RPCS[type(self._request)]
         response = await call(admin, self._request)
         self._request.page_token = response.next_page_token
-        self.more = response.more
+        self.more = response.more or self._select_next_batch()
         # Each type of response has only some of these fields.
         self.result += ActionResult(
             changed=getattr(response, count_field),

@@ -42,7 +42,6 @@ def combine(parts: Iterable[ErrorGroup]) -> list[ErrorGroup]:
     for group in parts:
         pattern_without_service = _SERVICE.sub("", group.pattern)
         by_error[pattern_without_service].append(group)
-    groups: dict[str, ErrorGroup] = {}
     for pattern_without_service, similar_groups in by_error.items():
         patterns = {group.pattern for group in similar_groups}
         has_group_without_service = pattern_without_service in patterns
@@ -50,7 +49,14 @@ def combine(parts: Iterable[ErrorGroup]) -> list[ErrorGroup]:
         for group in similar_groups:
             if has_group_without_service or has_many_services:
                 group.pattern = pattern_without_service
-            groups[group.pattern] = _merge(groups.get(group.pattern), group)
+    return merge(group for groups in by_error.values() for group in groups)
+
+
+def merge(parts: Iterable[ErrorGroup]) -> list[ErrorGroup]:
+    """Merge the groups that have exactly the same pattern, and return them largest first."""
+    groups: dict[str, ErrorGroup] = {}
+    for group in parts:
+        groups[group.pattern] = _merge(groups.get(group.pattern), group)
     return sorted(groups.values(), key=size_of, reverse=True)
 
 

@@ -25,16 +25,24 @@ def cause(error: errors.CallError) -> str:
 async def send[Request: RetryJobRequest | RetryFlowRequest | RedriveJobRequest, Response](
     call: Callable[[Request], Awaitable[Response]], request: Request, accepts: Accepts
 ) -> Response:
-    """Make the call, and repeat it with `force` if it needs that and `accepts` agrees."""
-    try:
-        return await call(request)
-    except errors.JobStateConflict as error:
-        if not (cause(error) and accepts(error)):
-            raise
-        forced = copy.deepcopy(request)
-        forced.force = True
-        if isinstance(forced, RetryJobRequest):
-            # Someone else may retry and complete the job while this user decides.
-            state = types_pb2.JobState.Value(f"JOB_STATE_{error.metadata['state']}")
-            forced.if_state = cast("types_pb2.JobState", state)
+    """Make the call, and repeat it with `force` if it needs that and `accepts` agrees.
+
+    A person can take a while to agree, so the objection is checked again before it is overridden.
+    """
+    accepted = ""
+    while True:
+        try:
+            return await call(request)
+        except errors.JobStateConflict as error:
+            if error.message == accepted:
+                state_name = error.metadata["state"]
+                break
+            if not (cause(error) and accepts(error)):
+                raise
+            accepted = error.message
+    forced = copy.deepcopy(request)
+    forced.force = True
+    if isinstance(forced, RetryJobRequest):
+        state = types_pb2.JobState.Value(f"JOB_STATE_{state_name}")
+        forced.if_state = cast("types_pb2.JobState", state)
     return await call(forced)

@@ -68,6 +68,7 @@ async def test_scheduler_runs_once_on_a_double_click(site, page):
     await shows(page, "tbody", "JobScheduler shop/report")
     await shows(page, "tbody", "January")
     await page.get_by_role("button", name="Run now").dblclick()
+    await page.get_by_role("button", name="Run scheduler").dblclick()
     await shows(page, "#toast", "Started a run of report")
     await site.work("mail")
     await follow(page, "report")

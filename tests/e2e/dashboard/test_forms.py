@@ -125,7 +125,7 @@ async def test_second_tab_cannot_skip_the_next_failure(site, page):
     await shows(page, "#toast", "Resumed account-1.")
     await site.work("pay", error="CardDeclined: expired")
     await press(second_tab, "Skip job")
-    await shows(second_tab, "dialog", "This has changed since the page showed it")
+    await shows(second_tab, "dialog", "This has changed since it was shown")
     assert await site.claim("pay") == []
 
 

@@ -148,11 +148,12 @@ async def test_backfill_is_previewed_stopped_and_resumed(site, page):
     assert await states() == [types.JOB_STATE_WAITING]
 
     await preview()
-    await press(page, "Start 3 runs")
-    for started in (1, 2, 3):
-        await shows(page, "dialog", f"Started {started} of 3 runs")
+    await shows(page, "dialog", "An earlier backfill has already started 1 run")
+    await press(page, "Start 2 runs")
+    for started in (0, 1, 2):
+        await shows(page, "dialog", f"Started {started} of 2 runs")
         await site.work("etl")
-    await shows(page, "dialog dt:text-is('Completed') + dd", "3")
+    await shows(page, "dialog dt:text-is('Completed') + dd", "2")
     assert await states() == [types.JOB_STATE_COMPLETED] * 3
 
 

@@ -47,6 +47,7 @@ async def test_schedule_is_repaired_on_a_phone(site, page):
     await sign_in(page, PAGE)
     assert await page.evaluate("document.documentElement.scrollWidth") <= 360
     await press(page, "Repair…")
+    await page.get_by_label("Were missed").uncheck()
     await press(page, "Show plan")
     await shows(page, "dialog h1", "Repair 3 ticks of billing?")
     await press(page, "Change…")
@@ -128,7 +129,7 @@ async def test_day_with_an_edited_rerun_is_left_out_and_then_marked_as_done(site
 async def test_plan_of_a_missed_day_does_not_say_that_nothing_is_left(page):
     await sign_in(page, f"{PAGE}&day=2030-12-22")
     await show_plan(page, "Repair this day…")
-    await shows(page, "dialog h1", "1 tick not done, but none selected")
+    await shows(page, "dialog h1", "Repair 1 tick of billing?")
 
 
 async def test_history_has_a_first_manual_run_and_counts_a_waiting_tick(site, page):
@@ -137,6 +138,7 @@ async def test_history_has_a_first_manual_run_and_counts_a_waiting_tick(site, pa
     )
     await sign_in(page, HOURLY)
     await press(page, "Run now")
+    await press(page, "Run scheduler")
     await shows(page, "#manual-runs", "Run now")
     await site.claim("mail")
     await site.engine.advance(18 * 60_000 + 1_000)

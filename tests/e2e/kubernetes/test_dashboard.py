@@ -91,6 +91,7 @@ async def test_failed_pipeline_of_a_resource_is_read_and_retried_in_a_browser(ku
                 await expect(page.get_by_role("button", name="Suspend")).to_have_count(0)
 
                 await press(page, "Run now")
+                await press(page, "Run scheduler")
                 await follow(page, "Open the run")
                 await shows(page, "#causes", "The flow failed")
                 await shows(page, ".log", "no route")

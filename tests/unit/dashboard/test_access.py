@@ -11,6 +11,7 @@ from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from tests.e2e.grpc.serving import serving
 from tests.support.dashboard_site import http_client, text_of
+from tests.unit.dashboard.forms import actions_of
 
 
 async def test_signing_in_returns_to_the_requested_page(site):
@@ -86,6 +87,7 @@ async def test_read_only_token_cannot_perform_any_action(site):
     paths = [
         f"/actions/{name}?id={targets[name.split('-')[1]]}" for name in (*ACTIONS, "run-scheduler")
     ]
+    paths[paths.index(f"/actions/skip-job?id={job_id}")] = "/actions/skip-job?id=customer"
     paths += [
         f"/bulk/{name}?state=failed"
         for name in ("job/retry", "job/delete", "queue/pause", "group/resume")
@@ -93,7 +95,10 @@ async def test_read_only_token_cannot_perform_any_action(site):
     before = await site.admin.list_jobs(job_api.ListJobsRequest())
     await site.sign_in("viewer")
     for path in paths:
-        assert (await site.http.post(f"{path}&queue=billing&confirmed=1")).status_code == 403, path
+        response = await site.http.post(f"{path}&queue=billing")
+        if response.status_code == 200:
+            response = await site.http.post(actions_of(response)[0])
+        assert response.status_code == 403, path
     assert await site.admin.list_jobs(job_api.ListJobsRequest()) == before
 
 
@@ -122,7 +127,7 @@ async def test_token_sees_only_its_queues(site):
 
 async def test_actions_require_a_post_from_the_same_origin(site):
     await site.add("mail")
-    path = "/actions/pause-queue?id=mail&confirmed=1"
+    path = "/actions/pause-queue?id=mail"
     del site.http.headers["origin"]
     for headers in (
         {},

@@ -91,7 +91,7 @@ async def test_retry_leaves_a_paused_group_paused_and_says_so(site):
 async def test_retry_by_filter_names_the_groups_that_are_still_halted(site):
     await site.halt_group("pay", "account-1")
     answer = await confirm(site, await post(site, "/bulk/job/retry?state=failed"))
-    assert "The jobs of the halted groups of pay wait until you resume" in text_of(answer)
+    assert "wait until you resume these halted groups of pay : account-1." in text_of(answer)
 
 
 async def test_cancelled_run_offers_a_retry_only_where_it_would_run(site):
@@ -117,7 +117,7 @@ async def test_run_page_says_why_the_run_waits(site):
 
 async def test_run_now_names_the_local_date_and_links_to_the_run(site):
     await site.schedule("digest", "mail")
-    answer = await post(site, "/actions/run-scheduler?id=digest")
+    answer = await site.answer("/actions/run-scheduler?id=digest")
     [job] = await site.claim("mail")
     assert f'<a href="/jobs/{job.job_id}">Open the run</a>' in unescape(answer.text)
     assert "in Europe/Berlin." in text_of(answer)

@@ -102,7 +102,7 @@ async def test_scheduler_can_be_suspended_and_resumed(site):
     await confirm(site, prompt)
     assert "digest Suspended" in await site.read("/scheduler?name=digest")
     resumed = await post(site, "/actions/resume-scheduler?id=digest")
-    assert "Any ticks of its suspension were skipped." in text_of(resumed)
+    assert text_of(resumed).endswith("Resumed digest.")
     assert "digest Scheduled" in await site.read("/scheduler?name=digest")
 
 

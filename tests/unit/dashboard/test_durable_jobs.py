@@ -209,8 +209,6 @@ async def test_each_retry_names_the_steps_that_ran_after_the_failure(site, subje
         worker_api.SaveStepsRequest(steps=[lease | step for step in COMPENSATED_STEPS])
     )
     await settle(site, job, "FAIL", non_retryable=True, discarded_failures=["charge"])
-    done = await post(
-        site,
-        f"/actions/retry-{subject}?confirmed=1&id={flow_id if subject == 'flow' else job.job_id}",
-    )
+    target = flow_id if subject == "flow" else job.job_id
+    done = await site.answer(f"/actions/retry-{subject}?id={target}")
     assert "are not undone: release." in text_of(done)

@@ -68,7 +68,7 @@ async def test_retry_without_the_files_of_a_deleted_workspace_is_refused(site):
         await settle(site, job, "COMPLETE")
     page = await site.http.get(f"/flows/{flow_id}")
     build, publish = re.findall(r'action="(/actions/retry-step\?[^"]+)"', unescape(page.text))
-    refused = await site.http.post(f"{publish}&confirmed=1")
+    refused = await site.http.post(publish)
     assert refused.status_code == 409
     assert "start a new run, or retry from step 'build'" in text_of(refused)
     assert await site.claim(bundles.QUEUE) == []

@@ -10,6 +10,7 @@ from anvilmq_dashboard.web.proxy import TrustedProxy
 from anvilmq_proto.v1.job_service_pb2 import PromoteJobRequest, RetryJobsRequest
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED, JOB_STATE_WAITING
 from tests.support.dashboard_site import http_client, text_of
+from tests.unit.dashboard.forms import submit
 
 
 async def test_retrying_jobs_make_a_queue_fail_with_their_error(site):
@@ -80,12 +81,11 @@ async def test_selected_jobs_are_retried_and_deletion_asks_first(site):
 
 async def test_payload_is_edited_before_a_retry(site):
     job_id = await site.add_failed("mail")
-    assert "Save and retry" in text_of(await site.http.post(f"/edit/job?id={job_id}"))
-    assert (
-        await site.http.post(f"/save/job?id={job_id}", data={"payload": "{", "revision": 0})
-    ).status_code == 400
+    form = await site.http.post(f"/edit/job?id={job_id}")
+    assert "Save and retry" in text_of(form)
+    assert (await submit(site, form, payload="{")).status_code == 400
     assert (await site.job(job_id)).state == JOB_STATE_FAILED
-    await site.http.post(f"/save/job?id={job_id}", data={"payload": '{"to":"a&b"}', "revision": 0})
+    await submit(site, form, payload='{"to":"a&b"}')
     job = await site.job(job_id)
     assert (job.state, job.data) == (JOB_STATE_WAITING, b'{"to":"a&b"}')
 
@@ -193,14 +193,15 @@ async def test_rate_limit_is_set_and_shown(site):
     assert "10 per 1m" in text_of(await site.http.get("/queue?name=mail"))
 
 
-async def test_search_opens_the_job_with_a_custom_id_or_lists_several(site):
-    job_id = await site.add("mail", custom_id="order-7")
-    assert (await site.http.get("/jobs?search=order-7")).headers["location"] == f"/jobs/{job_id}"
-    assert "order-7" in text_of(await site.http.get(f"/jobs/{job_id}"))
-    other_id = await site.add("other", custom_id="order-7")
-    listing = (await site.http.get("/jobs?search=order-7")).text
-    assert job_id in listing
-    assert other_id in listing
+async def test_search_names_the_jobs_with_a_custom_id(site):
+    first = await site.add("mail", custom_id="order-1")
+    second = await site.add("pay", custom_id="order-1")
+    page = (await site.http.get("/jobs?search=order-1")).text
+    assert f'id="exact-{first}"' in page
+    assert f'id="exact-{second}"' in page
+    assert (
+        f'id="exact-{second}"' not in (await site.http.get("/jobs?search=order-1&queue=mail")).text
+    )
 
 
 async def test_queue_stops_failing_once_its_failed_jobs_have_completed(site):

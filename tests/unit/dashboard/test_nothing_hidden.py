@@ -125,7 +125,7 @@ async def test_search_says_what_it_ignores_and_leaves_out(site):
 
 async def test_colour_codes_of_a_scheduled_run_appear_on_no_page(site):
     await site.schedule("digest", "mail")
-    await post(site, "/actions/run-scheduler?id=digest")
+    await site.answer("/actions/run-scheduler?id=digest")
     await site.work("mail", error="Error: \x1b[31mbuild failed\x1b[0m")
     paths = ["/", "/schedulers", "/scheduler?name=digest", "/queue?name=mail", "/jobs", "/errors"]
     assert [path for path in paths if "[31m" in await site.read(path)] == []

@@ -27,9 +27,9 @@ async def test_overview_explains_each_problem(site):
     await site.add("thumbnails", count=3)
     await site.halt_group("billing", "customer")
     await site.schedule("digest", "mail")
-    await site.http.post("/actions/run-scheduler?id=digest")
+    await site.answer("/actions/run-scheduler?id=digest")
     await site.work("mail", error="Timeout: no response")
-    await site.http.post("/actions/pause-queue?id=mail&confirmed=1")
+    await site.answer("/actions/pause-queue?id=mail")
     text = await site.read("/")
     assert "thumbnails has no worker 3 jobs waiting" in text
     assert "billing has 1 halted group customer stopped after CardDeclined" in text
@@ -94,7 +94,7 @@ async def test_scheduler_lists_scheduled_and_manual_runs(site):
             )
         )
     for _ in range(2):
-        await site.http.post("/actions/run-scheduler?id=digest&confirmed=1")
+        await site.answer("/actions/run-scheduler?id=digest")
     text = await site.read("/scheduler?name=digest")
     assert re.findall("Waiting|Active", text) == ["Waiting", "Waiting", "Active", "Active"]
     assert "No runs are scheduled" in text
@@ -213,7 +213,7 @@ async def test_flow_list_shows_the_original_error(site):
 async def test_group_reports_a_problem_with_its_queue(site):
     await site.add("billing", group_id="customer")
     assert "No worker is connected to billing" in await site.read("/groups")
-    await site.http.post("/actions/pause-queue?id=billing&confirmed=1")
+    await site.answer("/actions/pause-queue?id=billing")
     assert "The queue billing is paused" in await site.read("/groups")
 
 

@@ -15,7 +15,7 @@ from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 from anvilmq_proto.v1.worker_service_pb2 import SettleJobsRequest
 from tests.support.dashboard_site import text_of
 from tests.support.sample_shop import spec
-from tests.unit.dashboard.forms import confirm, post, submit
+from tests.unit.dashboard.forms import actions_of, confirm, post, submit
 
 ONCE = {"max_attempts": 1}
 
@@ -61,7 +61,7 @@ async def test_other_failed_steps_can_be_marked_in_the_same_request(site, flow_i
     dialog = await site.http.post(first)
     assert "Also mark pay.1 as done" in text_of(dialog)
     (field,) = re.findall(r'name="(also-\w+)"', dialog.text)
-    save = f"{first.replace('/edit/', '/save/')}&flow={flow_id}"
+    [save] = actions_of(dialog)
     assert "2 steps were marked as done" in text_of(await site.http.post(save, data={field: "on"}))
     assert (await site.job(flow_id)).finished_at_ms
     assert "already done" in text_of(await site.http.post(save, data={field: "on"}))
@@ -69,8 +69,9 @@ async def test_other_failed_steps_can_be_marked_in_the_same_request(site, flow_i
 
 async def test_each_step_that_is_marked_as_done_gets_its_own_result(site, flow_id):
     first, second = [link.partition("=")[2] for link in await links(site, flow_id, "/edit/done")]
-    assert f'name="result-{second}"' in (await site.http.post(f"/edit/done?id={first}")).text
-    save = f"/save/done?id={first}&flow={flow_id}"
+    dialog = await site.http.post(f"/edit/done?id={first}")
+    assert f'name="result-{second}"' in dialog.text
+    [save] = actions_of(dialog)
     form = {"result": '"a"', f"also-{second}": "on", f"result-{second}": "{"}
     assert "Step pay.1: The result is not valid JSON" in text_of(
         await site.http.post(save, data=form)
@@ -109,7 +110,7 @@ async def test_only_steps_that_the_broker_can_mark_are_offered(site):
 
     dialog = await site.http.post(f"/edit/done?id={failed['pay']}")
     assert re.findall(r"Also mark (\S+) as done", text_of(dialog)) == ["bill"]
-    save = f"/save/done?id={failed['pay']}&flow={flow_id}"
+    [save] = actions_of(dialog)
     for name in ("unattempted", "report", "tidy"):
         response = await site.http.post(save, data={f"also-{failed[name]}": "on"})
         assert "cannot be marked as done" in text_of(response)
@@ -149,7 +150,7 @@ async def test_selected_jobs_that_run_without_a_slot_get_one_warning(site, child
     prompt = text_of(await site.http.post("/selection/retry", data={"job": child_ids}))
     assert prompt.count("runs without a slot of template 'migrate'") == 1
     assert await site.claim("bank") == []
-    text = text_of(await site.http.post("/selection/retry?confirmed=1", data={"job": child_ids}))
+    text = text_of(await site.answer("/selection/retry", {"job": child_ids}))
     assert "Retried 2 jobs." in text
     assert text.count("runs without a slot of template 'migrate'") == 1
 
@@ -164,7 +165,7 @@ async def test_selected_parent_waits_for_its_selected_child(site, verb, queue, n
     await site.work("etl", error="Error: refused")
     jobs = (await site.admin.list_jobs(ListJobsRequest(filter={"queue": queue}))).jobs
     job_ids = sorted((job.job_id for job in jobs), reverse=newest_first)
-    response = await site.http.post(f"/selection/{verb}?confirmed=1", data={"job": job_ids})
+    response = await site.answer(f"/selection/{verb}", {"job": job_ids})
     assert "2 jobs." in text_of(response)
     assert "without the result" not in text_of(response)
     assert len(await site.claim("etl", 2)) == 1

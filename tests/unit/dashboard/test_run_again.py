@@ -71,7 +71,7 @@ async def test_derived_parameters_follow_the_time_unless_they_are_edited(
     site, flow_id, changes, day, time
 ):
     response = await run_again(site, flow_id, changes)
-    if not changes:
+    if "at" not in changes:  # The run still has the time of the completed tick.
         assert "because it is done. Click Start again" in text_of(response)
         response = await submit(site, response, {})
     assert response.status_code == 303

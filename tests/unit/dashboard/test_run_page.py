@@ -193,7 +193,7 @@ async def test_run_again_repeats_the_time_and_zone_in_nested_templates(site, bac
         name: unescape(value)
         for name, value in re.findall(r'name="(at|time_zone)" value="([^"]*)"', dialog)
     }
-    assert (await site.submit_despite_warnings("/save/run?name=daily", form)).status_code == 303
+    assert (await site.answer("/save/run?name=daily", form)).status_code == 303
     job = await claim_one(site)
     assert json.loads(job.data) == ["2019-12-24T23:30:00.250Z", "2019-12-25"]
 

@@ -9,7 +9,7 @@ from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest, RetryFlowRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest, UpsertSchedulerRequest
 from tests.support import graphs
 from tests.support.dashboard_site import text_of
-from tests.unit.dashboard.forms import confirm, post
+from tests.unit.dashboard.forms import confirm, post, submit
 
 JOB = {"queue": "etl"}
 NEW_YEAR_2020_MS = 1_577_836_800_000
@@ -83,7 +83,7 @@ async def test_bulk_retry_explains_a_run_that_it_will_skip(site):
 
 
 async def test_confirmed_runs_are_retried_oldest_first(site, runs):
-    response = await site.http.post("/retry-runs?confirmed=1", data={"job": [runs[1], runs[0]]})
+    response = await site.answer("/retry-runs", {"job": [runs[1], runs[0]]})
     assert "Retried 2 runs" in text_of(response)
     assert [(job.flow_id, job.name) for job in await site.claim("etl", 5)] == [
         (runs[0], "copy"),
@@ -100,19 +100,18 @@ async def test_runs_that_cannot_be_retried_are_explained_and_left_out(site, runs
 
 async def test_second_confirmation_does_not_repeat_a_job_that_has_completed(site):
     job_id = await site.add_failed("mail")
-    assert "The job will run again." in text_of(
-        await site.http.post("/retry-runs", data={"job": job_id})
-    )
-    await site.http.post("/retry-runs?confirmed=1", data={"job": job_id})
+    prompt = await site.http.post("/retry-runs", data={"job": job_id})
+    assert "The job will run again." in text_of(prompt)
+    await submit(site, prompt)
     await site.work("mail")
-    response = await site.http.post("/retry-runs?confirmed=1", data={"job": job_id})
+    response = await submit(site, prompt)
     assert "Not retried: it is no longer failed or cancelled." in text_of(response)
     assert (await site.job(job_id)).state == types.JOB_STATE_COMPLETED
 
 
 async def test_viewer_cannot_retry(site, runs):
     await site.sign_in("viewer")
-    response = await site.http.post("/retry-runs?confirmed=1", data={"job": runs[0]})
+    response = await site.http.post("/retry-runs", data={"job": runs[0]})
     assert "needs the admin scope" in text_of(response)
     assert (await site.job(runs[0])).state == types.JOB_STATE_FAILED
 

@@ -149,7 +149,7 @@ async def test_confirming_twice_starts_one_repair(site):
 
 
 async def test_repair_says_what_it_waits_for(site):
-    await post(site, "/actions/run-scheduler?id=billing&confirmed=1")
+    await site.answer("/actions/run-scheduler?id=billing")
     await repair(site)
     assert "It is waiting for an unfinished run" in await site.read(PAGE)
 
@@ -229,8 +229,8 @@ async def test_run_for_a_day_of_a_schedule_names_backfill_and_needs_a_second_cli
     response = await site.http.post("/save/run?name=billing", data=form)
     assert "use “Backfill” on the scheduler's page instead. Click Start again" in text_of(response)
     assert await site.claim("billing") == []
-    form["seen_warnings"] = unescape(re.search('"seen_warnings" value="(.*?)"', response.text)[1])
-    assert (await site.http.post("/save/run?name=billing", data=form)).status_code == 303
+    assert "because it is done." in text_of(response)
+    assert (await site.answer("/save/run?name=billing", form)).status_code == 303
 
 
 async def test_redrive_of_a_backfilled_tick_asks_first(site):
@@ -258,7 +258,7 @@ async def test_redrive_of_a_backfilled_tick_asks_first(site):
 
 async def test_backfill_preview_warns_about_unfinished_and_manual_runs(site):
     form = {"at": "2030-12-23T09:00", "time_zone": "Europe/Berlin", "run_key": "k"}
-    await site.submit_despite_warnings("/save/run?name=billing", form)
+    await site.answer("/save/run?name=billing", form)
     await repair(site, manual="1")
     period = {"start": "2030-12-20T00:00", "end": "2030-12-24T00:00"}
     text = text_of(await site.http.post("/save/backfill?name=billing", data=period))
@@ -306,7 +306,7 @@ async def test_tick_that_fails_after_the_preview_is_not_marked_as_done(site):
     preview = await preview_marks(site)
     assert "This leaves out 1 unfinished tick." in text_of(preview)
     await work(site, 1, "Error: still down")
-    assert "changed since the preview" in text_of(await post(site, mark_url(preview)))
+    assert "changed since it was shown" in text_of(await site.http.post(mark_url(preview)))
     assert (await cells(site, PAGE))["2030-12-20"] == "failed"
 
 

@@ -102,6 +102,12 @@ def _pattern_of_line(line: str) -> str:
     return _MORE_RECIPIENTS.sub(r"\1", pattern)[:_MAX_LENGTH] or "*"
 
 
+def message_of(error: str) -> str:
+    """Return the text that distinguishes the errors of one group, as a single line."""
+    text = _COLOUR_CODE.sub("", _INHERITED.sub("", error, count=1))
+    return " ".join(text.split())[:_MAX_LENGTH].rstrip() or "*"
+
+
 def _cause(error: str) -> str:
     """Return the first line of an error, or of the one that it was inherited from."""
     line = _INHERITED.sub("", error, count=1)[:_MAX_READ].partition("\n")[0]

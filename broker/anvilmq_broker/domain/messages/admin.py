@@ -6,7 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
-from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.messages.common import Confirmation, JobRef, Value
 from anvilmq_broker.domain.messages.jobs import JobFilter, JobRecord
 from anvilmq_broker.domain.state import State
 
@@ -51,6 +51,7 @@ class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):
     dry_run: bool = False
     force: bool = False
     include_overtaken: bool = False
+    confirmed: Confirmation | None = None
 
 
 class RedrivenJob(msgspec.Struct, frozen=True, array_like=True, tag=412):

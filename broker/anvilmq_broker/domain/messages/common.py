@@ -18,6 +18,15 @@ class JobRef(Value, frozen=True):
     created_ms: int
 
 
+class Confirmation(Value, frozen=True):
+    """What a person saw before confirming a command."""
+
+    warnings: tuple[str, ...] = ()
+    later_steps: tuple[str, ...] = ()
+    date: str = ""
+    shown_at_ms: int = 0
+
+
 class LeaseRef(Value, frozen=True):
     """Identifies the lease that allows an attempt to update its job."""
 

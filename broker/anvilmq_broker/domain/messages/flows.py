@@ -9,7 +9,7 @@ from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.attempts import (
     ErrorInfo,
 )
-from anvilmq_broker.domain.messages.common import JobRef, LeaseRef, Value
+from anvilmq_broker.domain.messages.common import Confirmation, JobRef, LeaseRef, Value
 from anvilmq_broker.domain.messages.graphs import Step, StepInfo
 from anvilmq_broker.domain.messages.jobs import (
     JobRecord,
@@ -134,6 +134,7 @@ class RetryFlow(msgspec.Struct, frozen=True, array_like=True, tag=22):
     allowed: list[str] | None = None
     done: DoneSteps | None = None
     force: bool = False
+    confirmed: Confirmation | None = None
 
 
 class RetriedFlow(msgspec.Struct, frozen=True, array_like=True, tag=119):

@@ -39,11 +39,19 @@ class PauseGroup(msgspec.Struct, frozen=True, array_like=True, tag=300):
     group_id: str
 
 
+class Blocks(Value, frozen=True):
+    """The pause and the failed job that keep a group from running."""
+
+    paused: bool
+    halted_by: JobRef | None
+
+
 class ResumeGroup(msgspec.Struct, frozen=True, array_like=True, tag=301):
     """Resume a group that was paused by a client or halted by a failed job. Returns Done."""
 
     queue: str
     group_id: str
+    confirmed: Blocks | None = None
 
 
 class UpdateGroup(msgspec.Struct, frozen=True, array_like=True, tag=302):

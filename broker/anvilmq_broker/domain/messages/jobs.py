@@ -11,7 +11,7 @@ from anvilmq_broker.domain.messages.attempts import (
     Retention,
 )
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint
-from anvilmq_broker.domain.messages.common import Blocked, JobRef, Node, Value
+from anvilmq_broker.domain.messages.common import Blocked, Confirmation, JobRef, Node, Value
 from anvilmq_broker.domain.state import (
     AttemptOutcomeOrZero,
     FinishReasonOrZero,
@@ -69,6 +69,7 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
     lifo: bool = False
     force: bool = False
     include_overtaken: bool = False
+    confirmed: Confirmation | None = None
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
@@ -296,6 +297,7 @@ class JobFilter(Value, frozen=True):
         search: Text to find in a job, as `domain/search.py` defines it. Only listings apply it.
         scheduler: The exact scheduler name. Jobs from a deleted scheduler with that name also
             match.
+        before_ms: Leaves out the jobs that were added, became due or finished at or after then.
     """
 
     queue: str = ""
@@ -322,6 +324,9 @@ class JobFilter(Value, frozen=True):
     priority: int | None = None
     due_before_ms: int = 0
     custom_ids: frozenset[str] = frozenset()
+    jobs: frozenset[JobRef] = frozenset()
+    error_message: str = ""
+    before_ms: int = 0
 
 
 class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
@@ -347,6 +352,7 @@ class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
     previews: bool = False
     group_errors: bool = False
     skip: int = 0
+    split_messages: bool = False
 
 
 class ErrorGroup(msgspec.Struct, array_like=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.flows.parameters import Parameter
-from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.messages.common import Confirmation, JobRef, Value
 from anvilmq_broker.domain.messages.flows import (
     NewNode,
 )
@@ -142,6 +142,7 @@ class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
     run_time_ms: int = 0
     time_zone: str = ""
     repeats: JobRef | None = None
+    confirmed: Confirmation | None = None
 
 
 class RanTemplate(msgspec.Struct, frozen=True, array_like=True, tag=123):

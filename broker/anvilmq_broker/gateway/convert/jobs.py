@@ -57,6 +57,10 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         validate.batch(len(message.custom_ids), "filter.custom_ids", limits.MAX_ADMIN_BATCH)
         if not message.queue:
             raise invalid("filter.queue", "is required when filter.custom_ids is set")
+    if message.job_ids:
+        validate.batch(len(message.job_ids), "filter.job_ids", limits.MAX_ADMIN_BATCH)
+    if message.error_message and not message.error_group:
+        raise invalid("filter.error_group", "is required when filter.error_message is set")
     return JobFilter(
         queue=message.queue,
         states=[State(state) for state in message.states],
@@ -72,7 +76,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         scheduler=validate.queue(message.scheduler, "filter.scheduler")
         if message.scheduler
         else "",
-        flow=_parse_flow_id(message.flow_id, "filter.flow_id") if message.flow_id else None,
+        flow=_parse_id(message.flow_id, "filter.flow_id", "flow") if message.flow_id else None,
         search_contents=message.search_contents,
         error=validate.text(message.error, "filter.error", limits.MAX_REASON_BYTES),
         error_group=validate.text(
@@ -88,6 +92,12 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         custom_ids=frozenset(
             validate.key(text, f"filter.custom_ids[{n}]")
             for n, text in enumerate(message.custom_ids)
+        ),
+        jobs=frozenset(
+            _parse_id(text, f"filter.job_ids[{n}]", "job") for n, text in enumerate(message.job_ids)
+        ),
+        error_message=validate.text(
+            message.error_message, "filter.error_message", limits.MAX_REASON_BYTES
         ),
     )
 
@@ -107,10 +117,10 @@ def error_group_message(group: ErrorGroup) -> job_service_pb2.ErrorGroup:
     )
 
 
-def _parse_flow_id(text: str, field: str) -> JobRef:
+def _parse_id(text: str, field: str, subject: str) -> JobRef:
     decoded = ids.decode(text)
     if decoded is None:
-        raise invalid(field, "is not a valid flow ID")
+        raise invalid(field, f"is not a valid {subject} ID")
     return JobRef(decoded[1], decoded[0])
 
 

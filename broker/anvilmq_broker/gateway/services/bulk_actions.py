@@ -156,9 +156,10 @@ async def drain_queue(
 ) -> queue_pb.DrainQueueResponse:
     """Delete a queue's waiting jobs. By default, those that have started before are kept."""
     states = [State.WAITING, State.DELAYED] if request.include_delayed else [State.WAITING]
+    before_ms = validate.instant(request.before_at_ms, "before_at_ms")
     command = BulkBatch(
         BulkAction.DRAIN,
-        _queue_filter(call, request, states),
+        replace(_queue_filter(call, request, states), before_ms=before_ms),
         include_started=request.include_started,
         remove_parents=request.remove_parents,
     )
@@ -175,6 +176,7 @@ async def clean_queue(
         name=request.name and validate.name(request.name),
         group_id=request.group_id and validate.key(request.group_id, "group_id"),
         prioritized=request.prioritized if request.HasField("prioritized") else None,
+        before_ms=validate.instant(request.before_at_ms, "before_at_ms"),
     )
     age_ms = validate.duration(request.older_than_ms, "older_than_ms")
     command = BulkBatch(

@@ -70,7 +70,13 @@ async def resume_group(
     context: Context, _call: Call, request: pb.ResumeGroupRequest
 ) -> pb.ResumeGroupResponse:
     """Resume a paused or halted group."""
-    await context.submit(messages.ResumeGroup(*_key(request)), Done)
+    queue, group_id = _key(request)
+    confirmed = None
+    if request.HasField("confirmed"):
+        job_id = request.confirmed.halted_by_job_id
+        halted_by = validate.job_id(job_id, "confirmed.halted_by_job_id") if job_id else None
+        confirmed = messages.Blocks(request.confirmed.paused, halted_by)
+    await context.submit(messages.ResumeGroup(queue, group_id, confirmed), Done)
     return pb.ResumeGroupResponse()
 
 

@@ -17,6 +17,7 @@ from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import JSON, proto_enum
+from anvilmq_broker.gateway.convert.confirmations import parse_confirmation
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.errors import invalid, payload_too_large
 from anvilmq_broker.gateway.services.jobs import find_ref, note_flow
@@ -62,7 +63,9 @@ async def redrive_job(
 ) -> pb.RedriveJobResponse:
     """Run a failed job again, given the ID of its dead letter in a dead-letter queue."""
     letter = await find_ref(context, call, request.job_id)
-    command = RedriveJob(letter, call.allowed, request.dry_run, request.force)
+    command = RedriveJob(
+        letter, call.allowed, request.dry_run, request.force, confirmed=parse_confirmation(request)
+    )
     job = await context.submit(command, RedrivenJob)
     await note_flow(context, call, job.ref)
     job_id = ids.encode(job.ref.created_ms, job.ref.number)

@@ -290,6 +290,7 @@ async def list_jobs(
         after_finished_ms=after_finished_ms,
         previews=request.include_previews,
         group_errors=request.group_errors,
+        split_messages=request.split_messages,
         skip=validate.number(request.skip, "skip", 0, limits.MAX_INTEGER),
     )
     page = await context.query(query, JobPage)

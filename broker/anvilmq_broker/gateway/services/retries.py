@@ -15,6 +15,7 @@ from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.confirmations import parse_confirmation
 from anvilmq_broker.gateway.errors import invalid, required
 from anvilmq_broker.gateway.services import flows, jobs
 from anvilmq_proto.v1 import flow_service_pb2 as flow_pb
@@ -103,6 +104,7 @@ async def _parse_job_retry(
         keep_attempts=request.keep_attempts,
         lifo=request.lifo,
         force=request.force,
+        confirmed=parse_confirmation(request),
     )
 
 
@@ -116,7 +118,9 @@ async def _parse_flow_retry(
     results = _parse_done_results(request, names)
     flow = await flows.find_flow(context, call, request.flow_id)
     done = DoneSteps(names, results, _actor(call)) if names else None
-    return RetryFlow(flow, request.reset_attempts, call.allowed, done, request.force)
+    return RetryFlow(
+        flow, request.reset_attempts, call.allowed, done, request.force, parse_confirmation(request)
+    )
 
 
 def _parse_done_results(

@@ -18,6 +18,7 @@ from anvilmq_broker.domain.messages.templates import (
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.confirmations import parse_confirmation
 from anvilmq_broker.gateway.convert.graphs import parse_parameters
 from anvilmq_broker.gateway.convert.owners import parse_owner
 from anvilmq_broker.gateway.convert.run_times import parse_run_time, parse_time_zone
@@ -112,6 +113,7 @@ async def run_flow_template(
         parse_run_time(request.run_time_ms),
         parse_time_zone(request.time_zone),
         repeats,
+        confirmed=parse_confirmation(request),
     )
     result = await context.submit(command, RanTemplate, call.source)
     response = pb.RunFlowTemplateResponse(

@@ -27,6 +27,7 @@ from anvilmq_broker.domain.messages.workers import (
     WorkerPage,
     WorkerRecord,
 )
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.auth import disclosure
@@ -217,8 +218,14 @@ async def list_workers(
     after = context.pages.position(request, str) or ""
     query = ListWorkers(request.queue, validate.page_size(request.page_size), after, allowed)
     page = await context.query(query, WorkerPage)
+    workers = [] if request.count_only else [worker_message(worker) for worker in page.workers]
+    patterns = call.allowed
+    for worker in workers:
+        for pool in worker.pools:
+            # A worker can also serve queues that the caller may not see.
+            pool.queues[:] = [name for name in pool.queues if queue_scope.allowed(name, patterns)]
     return pb.ListWorkersResponse(
-        workers=[] if request.count_only else map(worker_message, page.workers),
+        workers=workers,
         count=len(page.workers) if request.count_only else 0,
         next_page_token=context.pages.token(request, page.next or None),
     )

@@ -132,6 +132,9 @@ def test_history_and_a_later_preview_show_the_outcomes(shell, broker, complete):
     assert shell.run("schedule history nightly --outcome broken").code == 2
     preview = shell.run(f"{COMMAND} --dry-run")
     assert [row.split()[-1] for row in preview.lines[1:]] == ["completed", "failed", "completed"]
+    assert "leaving out 3 runs that an earlier backfill has started" in preview.err
+    assert [row.split()[-2] for row in preview.lines[1:]] == ["existing"] * 3
+    preview = shell.run(f"{COMMAND} --dry-run --run-key again")
     assert "2 of these times already completed" in preview.err
 
 

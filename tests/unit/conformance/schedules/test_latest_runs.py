@@ -288,7 +288,8 @@ def test_trigger_on_a_later_date_names_both_dates_and_the_completed_steps(schedu
     billing.advance_to(at(2, 23, 30))
     complete_next(store)
     billing.fail_until(at(3, 8))
-    undone, repeat, _ = store.send(TriggerScheduler("s", dry_run=True)).warnings
+    undone, repeat, _, coming = store.send(TriggerScheduler("s", dry_run=True)).warnings
+    assert coming.endswith("2040-04-03T23:30:00+00:00, because the schedule will still run it.")
     assert "at 2040-04-02T23:30:00+00:00, failed. This extra run has the date 2040-04-03" in undone
     assert repeat.endswith("these completed steps would run again: 'charge'.")
 

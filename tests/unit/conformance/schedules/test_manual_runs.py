@@ -291,7 +291,8 @@ def test_triggers_before_the_first_tick_concern_no_tick(schedules):
     billing = Billing(schedules, "0 2 20 * *")
     schedules.trigger()
     billing.work()
-    assert preview_trigger(billing) == ()
+    (warning,) = preview_trigger(billing)
+    assert warning.endswith("of s already has the date 2040-04-02.")
     billing.fail_until(at(21))
     assert billing.plan().selected == 1
 
@@ -374,11 +375,16 @@ def test_retry_warns_that_a_repair_will_start_its_tick_again(billing, schedules,
 
 @pytest.mark.parametrize("run_time_ms", [at(2, 2), at(3)])
 def test_template_run_with_a_time_recommends_a_backfill(billing, run_time_ms):
-    assert preview_template(billing, run_time_ms=run_time_ms) == (
-        (
-            "This run does not count for a tick of scheduler s. To do a tick's work, use "
-            "`anvilmq schedule backfill s` instead."
-        ),
+    assert preview_template(billing, run_time_ms=run_time_ms)[-1] == (
+        "This run does not count for a tick of scheduler s. To do a tick's work, use "
+        "`anvilmq schedule backfill s` instead."
+    )
+
+
+def test_template_run_for_a_later_date_names_the_tick_that_will_run(billing):
+    assert preview_template(billing, run_time_ms=at(3))[0] == (
+        "This run may repeat the work of the tick of s at 2040-04-03T02:00:00+00:00, "
+        "because the schedule will still run it."
     )
 
 

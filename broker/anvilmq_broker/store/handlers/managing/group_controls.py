@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from anvilmq_broker.domain import events
+from anvilmq_broker.domain import confirmations, events
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import groups as messages
-from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.queues.groups import Group
 from anvilmq_broker.store.handlers.common import pins
 from anvilmq_broker.store.handlers.groups import gate
@@ -28,16 +29,33 @@ def pause(tx: Transaction, command: messages.PauseGroup) -> Applied:
 
 def resume(tx: Transaction, command: messages.ResumeGroup) -> Applied:
     """Resume a paused or halted group. Any other group is left unchanged."""
-    if tx.find_queue(command.queue) is not None:
-        with _edit(tx, command.queue, command.group_id) as group:
-            if group.halted_at is not None:
-                queue = tx.get_or_create_queue(command.queue)
-                ((halted_by, _),) = tx.db.run("group_halted_by", queue.id, command.group_id)
-                pins.unpin(tx, [halted_by])
-            if group.paused_at is not None or group.halted_at is not None:
-                group.paused_at = group.halted_at = None
-                tx.log.add_control(events.Kind.GROUP_RESUMED, command.queue, command.group_id)
+    if tx.find_queue(command.queue) is None:
+        return Applied(Done(), [])
+    with _edit(tx, command.queue, command.group_id) as group:
+        halted_by = None
+        if group.halted_at is not None:
+            queue = tx.get_or_create_queue(command.queue)
+            (row,) = tx.db.run("group_halted_by", queue.id, command.group_id)
+            halted_by = JobRef(*row)
+        blocks = messages.Blocks(group.paused_at is not None, halted_by)
+        if rejection := _check_confirmed(command, blocks):
+            return Applied(rejection, [])
+        if halted_by is not None:
+            pins.unpin(tx, [halted_by.number])
+        if blocks.paused or halted_by is not None:
+            group.paused_at = group.halted_at = None
+            tx.log.add_control(events.Kind.GROUP_RESUMED, command.queue, command.group_id)
     return Applied(Done(), [])
+
+
+def _check_confirmed(command: messages.ResumeGroup, blocks: messages.Blocks) -> Rejection | None:
+    if command.confirmed is None:
+        return None
+    if blocks.halted_by not in (None, command.confirmed.halted_by):
+        return confirmations.changed(f"another job has halted group {command.group_id!r}")
+    if blocks.paused and not command.confirmed.paused:
+        return confirmations.changed(f"group {command.group_id!r} has been paused")
+    return None
 
 
 def update(tx: Transaction, command: messages.UpdateGroup) -> Applied:

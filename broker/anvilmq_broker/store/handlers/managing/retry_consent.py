@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain import confirmations, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.flows import RetryFlow
@@ -43,7 +43,12 @@ def plan(tx: Transaction, command: RetryJob | RetryFlow) -> Plan | Rejection:
         if rejection is not None:
             return rejection
     warnings = [overtaken_jobs.warning(job.ref, job.group_id) for job in overtaken[:_MAX_WARNINGS]]
-    return planned._replace(order_warnings=tuple(warnings))
+    planned = planned._replace(order_warnings=tuple(warnings))
+    if command.confirmed is None:
+        return planned
+    later_steps = retry_plans.later_steps(tx, planned)
+    change = confirmations.check(command.confirmed, planned.warnings, later_steps=later_steps)
+    return change or planned
 
 
 def keep_order(tx: Transaction, planned: Plan | Rejection) -> Plan | Rejection:

@@ -1,0 +1,98 @@
+"""Checks the date of a new run for a person who can be asked about it (rule 6.18).
+
+The date comes from the run's stated time, and never from its data or parameters. A backfill, a
+retry and an unchanged Run again name their tick. The other runs are matched to one here, and all of
+them get their warnings from `tick_findings`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain.messages.templates import RunTemplate
+from anvilmq_broker.domain.messages.tick_history import ManualKind, Outcome
+from anvilmq_broker.domain.schedules import localtime, schedule, tick_records
+from anvilmq_broker.domain.schedules.facts import format_id
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store.handlers.common import repeat_warnings
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.rows.histories import History
+from anvilmq_broker.store.transaction import Transaction
+
+_MAX_SCHEDULERS: Final = 20
+_LAST_DAY: Final = schedule.LAST_MS // tick_records.DAY_MS - 1
+_DOES_WORK: Final = (Outcome.UNFINISHED, Outcome.COMPLETED)
+
+
+def date_at(at_ms: int, time_zone: str) -> str:
+    """Return the value of `$(run.date)` for a time."""
+    return localtime.date_of(_day_at(at_ms, time_zone)).isoformat()
+
+
+def of_template_run(tx: Transaction, command: RunTemplate, at_ms: int) -> tuple[str, ...]:
+    """Warn about each tick of the template's schedulers that has the run's time or date."""
+    day = _day_at(at_ms, command.time_zone)
+    warnings = []
+    for (name,) in tx.db.run("names_of_template_schedulers", command.name, _MAX_SCHEDULERS):
+        stored = scheduler_rows.find(tx.db, name)
+        if stored is None or definition_scopes.check_scheduler(tx.db, name, command.allowed):
+            continue
+        history = History(tx.db, stored)
+        record = history.record_for(command.run_time_ms) if command.run_time_ms else None
+        record = record or _only_tick_on(history, day)
+        if record is not None:
+            warnings += repeat_warnings.of_new_run(history, record, tx.now_ms)
+    return tuple(warnings)
+
+
+def of_coming_tick(history: History, now_ms: int) -> list[str]:
+    """Warn if Run now has the date of a tick that is still to come."""
+    record = _only_tick_on(history, _day_at(now_ms, history.timeline.current.zone_name))
+    if record is None or record.tick_ms <= now_ms:
+        return []
+    return repeat_warnings.of_new_run(history, record, now_ms)
+
+
+def of_earlier_trigger(history: History, now_ms: int) -> list[str]:
+    """Warn if another Run now has the same date, unless it failed or was cancelled."""
+    zone = history.timeline.current.zone_name
+    date = date_at(now_ms, zone)
+    name = history.stored.definition.name
+    for run in reversed(history.manual_runs):
+        is_effective = run.kind == ManualKind.TRIGGER and run.outcome in _DOES_WORK
+        if is_effective and date_at(run.at_ms, zone) == date:
+            return [f"Manual run {format_id(run.ref)} of {name} already has the date {date}."]
+    return []
+
+
+def has_several_ticks_today(history: History, now_ms: int) -> bool:
+    """Return whether the schedule is so frequent that today's date identifies no tick."""
+    bounds = _bounds_of(history, _day_at(now_ms, history.timeline.current.zone_name))
+    return bounds is not None and bounds[0] != bounds[1]
+
+
+def _only_tick_on(history: History, day: int) -> TickRecord | None:
+    """Return the record of a date's only tick, which is blank if it has not been handled."""
+    bounds = _bounds_of(history, day)
+    if bounds is None or bounds[0] != bounds[1]:
+        return None
+    stored = history.stored
+    blank = tick_records.blank(stored.number, stored.definition.spec, bounds[0])
+    return history.record_for(bounds[0]) or blank
+
+
+def _bounds_of(history: History, day: int) -> tuple[int, int] | None:
+    """Return the first and last times that the current schedule has on a date."""
+    if day >= _LAST_DAY:
+        return None
+    timing = history.timeline.current
+    after_ms = tick_records.start_of(day, timing.zone_name) - 1
+    until_ms = tick_records.start_of(day + 1, timing.zone_name) - 1
+    last_ms = timing.last_until(until_ms, after_ms)
+    if last_ms is None:
+        return None
+    return timing.next_after(after_ms) or last_ms, last_ms
+
+
+def _day_at(at_ms: int, time_zone: str) -> int:
+    return tick_records.day_of(at_ms, time_zone or localtime.DEFAULT_ZONE)
