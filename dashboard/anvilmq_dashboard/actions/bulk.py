@@ -19,7 +19,7 @@ from anvilmq.admin import Admin
 from anvilmq.tooling import confirmations, run_times
 from anvilmq.tooling.action_pages import ActionPages
 from anvilmq.tooling.confirmations import Targets
-from anvilmq_dashboard.actions import bulk_pauses, questions
+from anvilmq_dashboard.actions import bulk_pauses, pauses, questions
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -182,8 +182,7 @@ async def _find_waiting_groups(admin: Admin, name: str) -> dict[str, list[str]]:
     for queue in halted[:_MAX_HALTED_QUEUES]:
         listing = queue_api.ListGroupsRequest(queue=queue, halted_only=True, page_size=1_000)
         for group in (await admin.list_groups(listing)).groups:
-            # A retried job goes back to the head of its group.
-            if group.head_job_id == group.halted_by_job_id:
+            if pauses.has_retried_job(group):
                 waiting.setdefault(queue, []).append(group.group_id)
     return waiting
 

@@ -55,8 +55,10 @@ class Listing:
             self.changes.append(partial(pauses.pause_group, self._context, group.group_id))
         else:
             self.changes.append(partial(pauses.resume_group, self._context, group))
-        halt = f" (halted by job {group.halted_by_job_id})" if group.halted_by_job_id else ""
-        self.names.append(group.group_id + halt)
+        name = group.group_id
+        if group.halted_by_job_id and not pauses.has_retried_job(group):
+            name += f" (skips job {group.halted_by_job_id})"
+        self.names.append(name)
 
 
 class Changes:

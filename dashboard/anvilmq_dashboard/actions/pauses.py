@@ -10,12 +10,13 @@ from starlette.exceptions import HTTPException
 
 from anvilmq import errors
 from anvilmq_common.ticks import SUSPENDED
-from anvilmq_dashboard.actions import questions
+from anvilmq_dashboard.actions import jobs, questions
 from anvilmq_dashboard.actions.questions import Proposal
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 
 
 async def pause_queue(context: Context, queue: str) -> str:
@@ -35,8 +36,19 @@ async def pause_group(context: Context, group_id: str) -> str:
     return f"Paused {group_id}."
 
 
+def has_retried_job(group: queue_api.Group) -> bool:
+    """Return whether the job that halted a group has been retried, which puts it at the head."""
+    return bool(group.halted_by_job_id) and group.head_job_id == group.halted_by_job_id
+
+
 async def resume_group(context: Context, shown: queue_api.Group) -> str:
     """Resume a group. Raises RevisionMismatch if it has another pause or halt than `shown`."""
+    if has_retried_job(shown):
+        lookup = queue_api.GetGroupRequest(queue=context.param("queue"), group_id=shown.group_id)
+        with suppress(errors.NotFound):
+            group = (await context.admin.get_group(lookup)).group
+            if group.halted_by_job_id and not has_retried_job(group):
+                raise errors.RevisionMismatch(f"group {shown.group_id!r} has halted again")
     request = queue_api.ResumeGroupRequest(
         queue=context.param("queue"),
         group_id=shown.group_id,
@@ -67,7 +79,13 @@ async def propose_group_pause(context: Context) -> Proposal[str]:
 
 
 async def propose_group_resumption(context: Context) -> Proposal[str]:
-    return Proposal(partial(resume_group, context, await _load_group(context)))
+    group = await _load_group(context)
+    if group.halted_by_job_id:
+        with suppress(errors.NotFound):
+            # The page may have shown the job as retried, before it failed again.
+            if (await jobs.load(context, group.halted_by_job_id)).state == JOB_STATE_FAILED:
+                return await propose_skip(context)
+    return Proposal(partial(resume_group, context, group))
 
 
 async def propose_skip(context: Context) -> Proposal[str]:

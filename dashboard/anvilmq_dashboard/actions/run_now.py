@@ -66,10 +66,14 @@ async def _ask(context: Context, name: str, time_zone: str) -> Response:
     request = scheduler_api.ListTicksRequest(name=name, to_at_ms=now_ms + 1, page_size=1)
     page = await context.admin.list_ticks(request)
     if not (preview.warnings and page.ticks and _outcome(page.ticks[0]) in _UNDONE):
-        effect = " ".join([f"This starts a run for {date} in {time_zone}.", *preview.warnings])
-        question = Question(confirmation=shown)
         return questions.ask(
-            context, "confirm.html", question, verb="run", subject="scheduler", effect=effect
+            context,
+            "confirm.html",
+            Question(confirmation=shown),
+            verb="run",
+            subject="scheduler",
+            effect=f"This starts a run for {date} in {time_zone}.",
+            warnings=" ".join(preview.warnings),
         )
     tick = page.ticks[0]
     finish = await _plan_finish(context, name, tick)

@@ -12,6 +12,7 @@ from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
 from anvilmq_dashboard.actions import jobs, questions, retries
 from anvilmq_dashboard.actions.questions import Proposal, Question
+from anvilmq_dashboard.web import run_dates
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -53,7 +54,8 @@ async def perform(context: Context) -> Response:
     flow_ids = [run.job_id for run in runs if run.job and run.job.flow_id]
     times = run_times.by_flow(await run_parameters.fetch(context.admin, flow_ids))
     for run in runs:
-        run.time = times.get(run.job_id, "")
+        if run.job is not None:
+            run.time = times.get(run.job_id) or await run_dates.of_tick(context, run.job)
         await _propose(context, run, is_alone=len(runs) == 1)
     facts = frozenset(fact for run in runs for fact in run.facts)
     if not questions.is_confirmed(context, facts):

@@ -13,6 +13,7 @@ from starlette.responses import Response
 from anvilmq import errors
 from anvilmq_dashboard.actions import cancellations, jobs, pauses, questions, retries
 from anvilmq_dashboard.actions.questions import Proposal, Question
+from anvilmq_dashboard.web import run_dates
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
@@ -33,9 +34,18 @@ async def perform(context: Context) -> Response:
     if not proposal.text:
         raise HTTPException(409, questions.CHANGED)
     verb, subject = context.param("action").split("-")
-    question = Question(proposal.facts)
+    time = ""
+    if verb in ("retry", "restart"):
+        time = await run_dates.of_run(context, await jobs.load(context, context.param("id")))
     return questions.ask(
-        context, "confirm.html", question, verb=verb, subject=subject, effect=proposal.text
+        context,
+        "confirm.html",
+        Question(proposal.facts),
+        verb=verb,
+        subject=subject,
+        effect=proposal.effect,
+        warnings=proposal.warnings,
+        time=time,
     )
 
 

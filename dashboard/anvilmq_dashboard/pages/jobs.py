@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
-from anvilmq.tooling import run_times, timeline
+from anvilmq.tooling import timeline
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import formats
-from anvilmq_dashboard.web import filters
+from anvilmq_dashboard.web import filters, run_dates
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
-from anvilmq_proto.v1.flow_service_pb2 import RunTime
 from anvilmq_proto.v1.queue_service_pb2 import Queue
-from anvilmq_proto.v1.scheduler_service_pb2 import ListTicksRequest
 
 # A filter without an index scans jobs. The first scan is short so that the page appears quickly.
 # The browser then requests longer scans until it has a full page.
@@ -119,23 +116,8 @@ async def show(context: Context) -> Response:
         lines=lines,
         blocker=blocker,
         timeline=timeline,
-        scheduled_for=await _describe_tick(context, job),
+        scheduled_for=await run_dates.of_tick(context, job),
     )
-
-
-async def _describe_tick(context: Context, job: types.Job) -> str:
-    """Return the time that a scheduled job is for, in the zone that gives it its date."""
-    if not job.tick_at_ms:
-        return ""
-    time = RunTime(at_ms=job.tick_at_ms)
-    request = ListTicksRequest(
-        name=job.scheduler, from_at_ms=job.tick_at_ms, to_at_ms=job.tick_at_ms + 1
-    )
-    with suppress(errors.NotFound, errors.PermissionDenied, errors.InvalidArgument):
-        page = await context.admin.list_ticks(request)
-        earlier_zone = page.ticks[0].time_zone if page.ticks else ""
-        time.time_zone = earlier_zone or page.time_zone
-    return run_times.describe(time)
 
 
 async def download(context: Context) -> Response:

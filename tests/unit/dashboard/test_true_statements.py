@@ -271,3 +271,33 @@ async def test_broker_refuses_requests_that_have_changed_since_their_confirmatio
         )
     assert len(await site.claim("mail", 5)) == 1
     assert await site.claim("pay") == []
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+async def test_resuming_does_not_skip_a_retried_job_that_has_failed_again(site, is_bulk):
+    job_id = await site.halt_group("pay", "account-1")
+    await site.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+    page = (
+        await post(site, "/bulk/group/resume?queue=pay")
+        if is_bulk
+        else await site.http.get("/groups")
+    )
+    await site.admin.resume_group(ResumeGroupRequest(queue="pay", group_id="account-1"))
+    await site.work("pay", error="Error: down")
+    text = text_of(await post(site, actions_of(page)[-1]))
+    assert ("has halted again" if is_bulk else f"without job {job_id}") in text
+    assert await site.claim("pay") == []
+
+
+async def test_retry_of_a_scheduled_run_names_its_date():
+    async with site_with_history(25) as site:
+        request = scheduler_api.ListTicksRequest(name="close-books", page_size=1)
+        [tick] = (await site.admin.list_ticks(request)).ticks
+        text = text_of(await post(site, f"/actions/retry-flow?id={tick.run_id}"))
+        assert "The run is for 2030-12-01 06:00:00 Europe/Berlin." in text
+
+
+async def test_error_that_a_flow_inherits_is_not_another_message(site):
+    await add_graph(site, graphs.step("load", job=ETL))
+    await site.work("etl", error="Error: down")
+    assert "different messages" not in await site.read("/errors")

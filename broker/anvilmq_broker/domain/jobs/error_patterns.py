@@ -102,15 +102,20 @@ def _pattern_of_line(line: str) -> str:
     return _MORE_RECIPIENTS.sub(r"\1", pattern)[:_MAX_LENGTH] or "*"
 
 
+def without_inheritance(error: str) -> str:
+    """Return an error without the prefixes that the flows around its job have added."""
+    return _INHERITED.sub("", error, count=1)
+
+
 def message_of(error: str) -> str:
     """Return the text that distinguishes the errors of one group, as a single line."""
-    text = _COLOUR_CODE.sub("", _INHERITED.sub("", error, count=1))
+    text = _COLOUR_CODE.sub("", without_inheritance(error))
     return " ".join(text.split())[:_MAX_LENGTH].rstrip() or "*"
 
 
 def _cause(error: str) -> str:
     """Return the first line of an error, or of the one that it was inherited from."""
-    line = _INHERITED.sub("", error, count=1)[:_MAX_READ].partition("\n")[0]
+    line = without_inheritance(error)[:_MAX_READ].partition("\n")[0]
     return _COLOUR_CODE.sub("", line)
 
 
