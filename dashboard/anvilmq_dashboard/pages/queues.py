@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.monitoring.problems import queue_rules, snapshot
+from anvilmq.monitoring.problems import listing, queue_rules, snapshot
 from anvilmq.tooling import health
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import problem_rows
