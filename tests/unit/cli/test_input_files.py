@@ -223,3 +223,13 @@ def test_apply_warns_about_a_misleading_expression(shell):
     result = shell.run("schedule apply -", stdin=SCHEDULE.replace("@daily", "*/45 * * * *"))
     assert result.code == 0
     assert result.err.startswith("warning: a: ")
+
+
+def test_merge_key_at_the_top_of_a_mapping_gives_way_to_the_written_keys():
+    (document,) = yaml_loader.load_all(b"base: &base {a: 1, b: 2}\nown: {c: 3, <<: *base, a: 4}")
+    assert document["own"] == {"a": 4, "b": 2, "c": 3}
+
+
+def test_merge_key_below_a_key_that_it_sets_is_rejected():
+    with pytest.raises(ValueError, match=r"line 2: << sets a key .* move << to the top"):
+        yaml_loader.load_all(b"base: &base {a: 1}\nown: {a: 4, <<: *base}")
