@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import inline, pitfalls
+from anvilmq.manifests import inline, pitfalls, schema
 from anvilmq.manifests.resources import JOB_SCHEDULER
 from anvilmq.manifests.specs import ManifestError
 from anvilmq.manifests.validation import API_VERSION
@@ -168,6 +168,11 @@ class Conversion:
             raise Unsupported(
                 f"{_JOB}.managedBy: the runner cannot hand its Jobs to {job.managed_by}"
             )
+        try:
+            schema.check({"spec": job.template.spec}, schema.POD, f"{_JOB}.template")
+        except ManifestError as error:
+            # The CronJob may work, because a lenient client lets the API server drop the field.
+            raise Unsupported(f"no run of a JobScheduler could start: {error}") from None
         for container in (*self._pod.init_containers, *self._pod.containers):
             for variable in container.env:
                 if _PAYLOAD_REFERENCE.search(variable.value):

@@ -37,8 +37,8 @@ _Lint = Callable[[str, str], list[str]]
 def run(terminal: Terminal, paths: list[str], options: Options) -> int:
     """Convert the CronJobs in the files, print the resulting resources, and return the exit code.
 
-    No resources are printed if any CronJob is invalid. A valid CronJob that cannot be converted is
-    left out with a warning, and makes the exit code FAILED.
+    An invalid CronJob is left out with an error, and makes the exit code USAGE. A valid one that
+    cannot be converted is left out with a warning, and makes the exit code FAILED.
     """
     parsed = cronjob_files.read(paths, terminal)
     ignored = ", ".join(f"{count} {kind}" for kind, count in sorted(parsed.other_kinds.items()))
@@ -50,7 +50,12 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
         raise exits.UsageError("", f"no CronJobs in {file_names}; {reason}")
     for warning in parsed.warnings:
         terminal.error(f"warning: {warning}")
-    conversions = _convert_all(terminal, parsed, options)
+    conversions, errors = _convert_all(terminal, parsed, options)
+    for message in errors:
+        terminal.error(f"error: {message}")
+    # A pool without one of its handlers would replace the pool that has it.
+    if errors and (options.pool or not conversions):
+        raise exits.CommandExit(exits.USAGE, "nothing was imported")
     is_unicode = terminal.stdout.encoding.lower().startswith("utf")
     conversions.sort(key=lambda conversion: (conversion.namespace, conversion.name))
     resources = (
@@ -60,17 +65,20 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
     )
     terminal.write(yaml_text.dump_manifests(resources, allow_unicode=is_unicode))
     _print_caveats(terminal, conversions, options)
-    summary = f"imported {len(conversions)} of {len(parsed.sources)} CronJobs"
+    total = len(parsed.sources) + len(parsed.errors)
+    summary = f"imported {len(conversions)} of {total} CronJobs"
     if ignored:
         summary += f"; ignored {ignored}"
     terminal.note(summary)
-    return exits.SUCCESS if len(conversions) == len(parsed.sources) else exits.FAILED
+    if errors:
+        return exits.USAGE
+    return exits.SUCCESS if len(conversions) == total else exits.FAILED
 
 
 def _convert_all(
     terminal: Terminal, parsed: cronjob_files.Input, options: Options
-) -> list[Conversion]:
-    """Convert the supported CronJobs and print warnings. Raises CommandExit if any is invalid."""
+) -> tuple[list[Conversion], list[str]]:
+    """Convert the supported CronJobs and print warnings. Also return the errors of invalid ones."""
     lint = load_lint(terminal, options.time_zone)
     errors = list(parsed.errors)
     conversions: list[Conversion] = []
@@ -86,11 +94,7 @@ def _convert_all(
             conversions.append(conversion)
             for warning in warnings:
                 terminal.error(f"warning: {source.where}: {warning}")
-    for message in errors:
-        terminal.error(f"error: {message}")
-    if errors:
-        raise exits.CommandExit(exits.USAGE, "nothing was imported")
-    return conversions
+    return conversions, errors
 
 
 def _print_caveats(terminal: Terminal, conversions: list[Conversion], options: Options) -> None:

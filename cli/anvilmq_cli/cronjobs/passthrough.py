@@ -111,13 +111,6 @@ class _Converter:
         try:
             self._check_included(manifest, name)
             source = cronjob_files.to_source(where, manifest)
-            pod = source.cronjob.spec.job_template.spec.template.spec
-            # Do not convert a CronJob whose pod has an unknown field. It may work as a CronJob,
-            # because the field can be dropped when Helm installs it. A JobScheduler would keep the
-            # field, and none of its runs could start.
-            problem = next(cronjob_files.misplaced_fields(pod), None)
-            if problem is not None:
-                raise Unsupported(problem)
             conversion = Conversion(source, self._options)
             warnings = [
                 *conversion.warnings,

@@ -301,10 +301,13 @@ def test_unusable_input_is_rejected_with_its_cause(shell, data, message):
         ),
     ],
 )
-def test_invalid_cronjob_stops_the_whole_import(shell, invalid, message):
+def test_invalid_cronjob_is_left_out_and_prevents_a_pool(shell, invalid, message):
     result = run(shell, cronjob("valid"), invalid)
-    assert (result.code, result.out) == (2, "")
+    assert result.code == 2
+    assert [item["metadata"]["name"] for item in of_kind(result, "JobScheduler")] == ["valid"]
     assert message in result.err
+    pooled = run(shell, cronjob("valid"), invalid, options="--pool batch")
+    assert (pooled.code, pooled.out) == (2, "")
 
 
 @pytest.mark.parametrize(
@@ -375,11 +378,6 @@ def test_cronjob_that_would_do_different_work_is_left_out(shell, fields, cause):
             "annotations: the Jobs will not have note",
         ),
         ({"job": {"backoffLimit": 5_000}}, "5000 becomes 999"),
-        ({"pod": {"backoffLimit": 1}}, "template.spec.backoffLimit: is unknown here"),
-        (
-            {"pod": {"containers": [CONTAINER | {"volumes": []}]}},
-            "containers[0].volumes: is unknown here",
-        ),
         ({"job": {"suspend": True}}, "the scheduler is suspended instead"),
         ({"job": {"manualSelector": True}}, "manualSelector: has no equivalent"),
         (
@@ -433,6 +431,33 @@ def test_first_matching_failure_rule_decides_whether_an_exit_code_is_retried(she
     rules = [exit_rule("Count", "In", 1, 2), exit_rule("FailJob", "NotIn", 3, containerName="main")]
     result = run(shell, cronjob(job={"podFailurePolicy": {"rules": rules}}))
     assert (handler_of(result)["permanentExitCodes"], result.err) == (list(range(4, 256)), "")
+
+
+@pytest.mark.parametrize(
+    ("pod", "field"),
+    [
+        ({"backoffLimit": 1}, "backoffLimit"),
+        ({"containers": [CONTAINER | {"volumes": []}]}, "containers[0].volumes"),
+        (
+            {"securityContext": {"allowPrivilegeEscalation": False}},
+            "securityContext.allowPrivilegeEscalation",
+        ),
+    ],
+)
+def test_cronjob_whose_pod_has_an_unknown_field_is_not_replaced(shell, pod, field):
+    result = run(shell, cronjob(pod=pod))
+    assert result.code == 1
+    assert "JobScheduler" not in result.out
+    assert f"spec.jobTemplate.spec.template.spec.{field}: unknown field" in result.err
+
+
+def test_invalid_cronjob_hides_only_the_cronjobs_with_its_name(shell):
+    patch = {"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "patched"}}
+    documents = [cronjob(metadata={"name": name}) for name in ("patched", "other")]
+    result = run(shell, *documents, patch)
+    assert result.code == 2
+    assert [item["metadata"]["name"] for item in yaml.safe_load_all(result.out)] == ["other"]
+    assert "patched: another CronJob with this name has an error" in result.err
 
 
 def test_kueue_can_hold_a_pod_indefinitely(shell):
