@@ -69,7 +69,8 @@ def renew_headers(
 
 def wait(job: Job, limit: RunLimit, new_steps: int, now_ms: int) -> Change:
     """Keep a graph's steps from starting, and start the timer that ends its wait."""
-    after = replace(job, pending=job.pending + new_steps, expires_at_ms=now_ms + limit.wait_ms)
+    wait_ms = limit.wait_ms(is_nested=job.level > 1)
+    after = replace(job, pending=job.pending + new_steps, expires_at_ms=now_ms + wait_ms)
     return Change(job, after, events.Kind.AWAITS_CHILDREN)
 
 

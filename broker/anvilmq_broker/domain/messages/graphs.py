@@ -10,7 +10,9 @@ from typing import Final
 from anvilmq_broker.domain.messages.common import Value
 
 DEFAULT_CLEANUP_TIMEOUT_MS: Final = 3_600_000
-DEFAULT_SLOT_TIMEOUT_MS: Final = 86_400_000
+DEFAULT_SLOT_TIMEOUT_MS: Final = 365 * 86_400_000
+DEFAULT_NESTED_SLOT_TIMEOUT_MS: Final = 86_400_000
+"""A nested run can deadlock, because the runs around it keep their own slots while it waits."""
 MAX_CLEANUP_STEPS: Final = 100
 MAX_COMPARISONS: Final = 16
 
@@ -112,9 +114,10 @@ class RunLimit(Value, frozen=True):
     name: str = ""
     timeout_ms: int = 0
 
-    @property
-    def wait_ms(self) -> int:
-        return self.timeout_ms or DEFAULT_SLOT_TIMEOUT_MS
+    def wait_ms(self, *, is_nested: bool) -> int:
+        """Return the longest wait for a slot."""
+        default_ms = DEFAULT_NESTED_SLOT_TIMEOUT_MS if is_nested else DEFAULT_SLOT_TIMEOUT_MS
+        return self.timeout_ms or default_ms
 
 
 class Step(Value, frozen=True):

@@ -150,6 +150,20 @@ async def test_waiting_run_ends_without_clean_up_and_can_be_retried(api, ending,
     assert await api.work() == ["work", "then", "unlock"]
 
 
+@rule("9.14")
+async def test_by_default_a_run_waits_for_a_year_and_a_nested_run_for_a_day(api):
+    day_ms = 86_400_000
+    await store(api)
+    await run(api)
+    waiter = await run(api)
+    outer = await api.add_graph(step("inner", template="migrate"), step("other"))
+    await api.engine.advance(day_ms + 1_000)
+    assert (await child(api, outer, "inner")).finish_reason == FinishReason.SLOT_TIMEOUT
+    job = await api.job(waiter)
+    assert job.state == State.WAITING_CHILDREN
+    assert job.wait.until_at_ms == job.created_at_ms + 365 * day_ms
+
+
 async def test_deadline_begins_with_the_slot(api):
     await api.put_template("holder", step("hold"), concurrency={"name": "schema"})
     await api.put_template(

@@ -145,7 +145,7 @@ def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]
         # The clock may pause for as long as the first waiter may wait for its slot.
         (first_waiter,) = graph_rows.definitions(tx.db, waiters[:1]).values()
         limit = graph.step_of(first_waiter).concurrency
-        clock = clock.paused(limit.wait_ms if limit else 0, tx.now_ms)
+        clock = clock.paused(limit.wait_ms(is_nested=True) if limit else 0, tx.now_ms)
     else:
         clock = clock.resumed(tx.now_ms)
     tx.db.run("set_cleanup_clock", number, clock.left_ms, clock.pause_left_ms)
