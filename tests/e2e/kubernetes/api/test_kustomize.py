@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 
+import pytest
 import yaml
 
 from anvilmq.manifests import definitions, yaml_loader
@@ -72,6 +73,40 @@ def test_overlay_changes_every_pod_as_it_changes_a_cronjobs_and_adds_none(tmp_pa
         assert pod == specs["p-native"]["jobTemplate"]["spec"]["template"]
     assert (specs["p-plain"]["jobTemplate"], graph["steps"][1:]) == (resources.JOB, steps[1:])
     assert specs["p-outer"] == {"steps": [{"name": "a", "template": {"name": "p-graph"}}]}
+
+
+@pytest.mark.parametrize("is_generated_in_base", [False, True])
+def test_only_generated_objects_are_kept_from_pruning(tmp_path, is_generated_in_base):
+    own_options = {"argocd.argoproj.io/sync-options": "Replace=true"}
+    generators = {
+        "configMapGenerator": [
+            {"name": "env", "literals": ["A=1"]},
+            {"name": "large", "options": {"annotations": own_options}},
+            {"name": "fixed", "options": {"disableNameSuffixHash": True}},
+        ],
+        "secretGenerator": [{"name": "login", "literals": ["B=2"]}],
+    }
+    base = {"resources": ["plain.yaml"]}
+    overlay = {"resources": ["base"], "components": ["component"]}
+    (base if is_generated_in_base else overlay).update(generators)
+    shutil.copytree(ROOT / "deploy/kustomize/references", tmp_path / "component")
+    (tmp_path / "base").mkdir()
+    plain = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "plain"}}
+    (tmp_path / "base/plain.yaml").write_text(yaml.safe_dump(plain))
+    (tmp_path / "base/kustomization.yaml").write_text(yaml.safe_dump(base))
+    (tmp_path / "kustomization.yaml").write_text(yaml.safe_dump(overlay))
+    options = {}
+    for item in yaml.safe_load_all(run("kubectl", "kustomize", tmp_path)):
+        name, _, _ = item["metadata"]["name"].partition("-")
+        annotations = item["metadata"].get("annotations", {})
+        options[item["kind"], name] = annotations.get("argocd.argoproj.io/sync-options")
+    assert options == {
+        ("ConfigMap", "env"): "Prune=false",
+        ("ConfigMap", "large"): "Replace=true",
+        ("ConfigMap", "fixed"): None,
+        ("ConfigMap", "plain"): None,
+        ("Secret", "login"): "Prune=false",
+    }
 
 
 def test_json_patch_from_the_guide_keeps_the_containers_other_fields(tmp_path):
