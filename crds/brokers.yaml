@@ -358,13 +358,14 @@ spec:
                     type: string
                     description: >-
                       When to create backups, as a five-field cron expression in UTC, a macro such as @daily, or an
-                      interval such as "@every 6h". If unset, backups are created only on request.
+                      interval such as "@every 6h". With "never", backups are created only on request. Defaults to
+                      the schedule in the chart's brokerDefaults.backup, or else to "never".
                     maxLength: 256
-                    pattern: ^(@(hourly|daily|weekly|monthly)|@every ([0-9]+[hms])+|([0-9*,/-]+ +){2}([0-9A-Za-z*?#,/-]+ +){2}[0-9A-Za-z*?#,/-]+)$
+                    pattern: ^(never|@(hourly|daily|weekly|monthly)|@every ([0-9]+[hms])+|([0-9*,/-]+ +){2}([0-9A-Za-z*?#,/-]+ +){2}[0-9A-Za-z*?#,/-]+)$
                   keep:
                     type: integer
                     format: int32
-                    description: Number of scheduled backups to keep. Defaults to 7.
+                    description: Number of scheduled backups to keep. Defaults to the chart's if the schedule or the location does, or else to 7.
                     minimum: 1
                     maximum: 1000
                   restoreFrom:

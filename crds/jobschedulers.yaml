@@ -356,6 +356,8 @@ spec:
                   message: set exactly one of pod, http, and queue with name
                 - rule: has(self.pod) || !has(self.resultFrom)
                   message: resultFrom needs a pod
+                - rule: has(self.pod) || !has(self.memoryGrowth)
+                  message: memoryGrowth needs a pod
                 - rule: >-
                     has(self.pod) || !(has(self.permanentExitCodes) || has(self.startTimeoutSeconds) || has(self.podHistory) ||
                     has(self.activeDeadlineSeconds) || has(self.maxDisruptions) || has(self.lostPodTimeoutSeconds))
@@ -594,8 +596,8 @@ spec:
                     type: integer
                     format: int64
                     description: >-
-                      Fails the attempt if its pod has not started after this long. Use 0 to wait indefinitely, for
-                      example with Kueue. Defaults to 3,600.
+                      Fails the attempt if its pod has not started after this long. Use 0 to wait indefinitely.
+                      Defaults to 3,600, not counting the time until Kueue admits the Job.
                     minimum: 0
                     maximum: 604800
                   activeDeadlineSeconds:
@@ -622,6 +624,21 @@ spec:
                       Use 0 to wait until it has terminated. Defaults to 60.
                     minimum: 0
                     maximum: 604800
+                  memoryGrowth:
+                    description: Gives a container more memory in its next attempt after it was killed for using too much.
+                    type: object
+                    required: [max]
+                    properties:
+                      factor:
+                        type: number
+                        description: Multiplies the container's memory request and limit after each kill. Defaults to 2.
+                        minimum: 1.1
+                        maximum: 10
+                      max:
+                        type: string
+                        description: Largest memory limit that the growth sets, such as 8Gi.
+                        maxLength: 32
+                        pattern: ^[1-9][0-9]*(\.[0-9]+)?([MGT]i?)$
                   resultFrom:
                     type: string
                     description: >-

@@ -95,7 +95,7 @@ class PodAttempt:
         self._deadline = Deadline(handler.active_deadline_seconds, job, notes, self._clock.wall_ms)
         self._quota = QuotaWait(line, handler.pod or {}, self._deadline)
         self._start_reports = StartReports(
-            kubernetes, self._workspace, notes, waiter, self._quota, handler.start_timeout_seconds
+            kubernetes, self._workspace, notes, waiter, self._quota, handler
         )
         self._stopping = Stopping(kubernetes, watches, cleaner, app, handler, job, notes, waiter)
         self._store_labels: dict[str, str] = {}
@@ -691,7 +691,8 @@ class PodAttempt:
         have_pods_finished = all(map(pod_status.is_finished, job_pods))
         await self._drain_log(_LOG_DRAIN_S if have_pods_finished else 0)
         failure = attempts.recorded_failure(live) or pod_status.failure(job_pods)
-        return failure.as_error(self._handler, self._log.writer.last_line if self._log else "")
+        last_line = self._log.writer.last_line if self._log else ""
+        return failure.as_error(self._handler, self._notes, last_line)
 
     def _log_max_wait_s(self) -> float:
         """Return how long to wait for the log API when reading a pod's result from its log.

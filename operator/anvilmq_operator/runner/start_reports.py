@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods import memory
+from anvilmq.pods.handlers import Handler
 from anvilmq.pods.notes import Notes
 from anvilmq.runner.output import with_detail
 from anvilmq_operator.plan import pods
@@ -22,6 +24,8 @@ RECHECK_S: Final = 5.0
 """Some reasons for not starting appear only in Events, which are not watched."""
 SLOW_START_S: Final = 30.0
 """A pod that gives no reason for not starting is reported as blocked after this long."""
+_DEFAULT_TIMEOUT_S: Final = 300
+_KUEUE_QUEUE: Final = "kueue.x-k8s.io/queue-name"
 
 
 class StartReports:
@@ -34,14 +38,16 @@ class StartReports:
         notes: Notes,
         waiter: Waiter,
         quota: QuotaWait,
-        timeout_s: int,
+        handler: Handler,
     ) -> None:
         self._cluster = cluster
         self._workspace = workspace
         self._notes = notes
         self._waiter = waiter
         self._quota = quota
-        self._timeout_s = timeout_s
+        timeout_s = handler.start_timeout_seconds
+        self._timeout_s = _DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s
+        self._is_default_timeout = timeout_s is None or handler.has_default_start_timeout
         self._wait_began_at: float | None = None
         self._started_pod_uid: str | None = None
 
@@ -101,15 +107,35 @@ class StartReports:
         `is_overdue` means that the start timeout had passed before `job_pods` were read. Only then
         is HandlerFailed raised, so that an outdated read cannot fail a pod that started in time.
         """
-        cause = await self._find_cause(job, job_pods[-1] if job_pods else None)
+        pod = job_pods[-1] if job_pods else None
+        if pod is None and (queue := _queue_in_kueue(job)):
+            self._report_admission(queue, is_overdue=is_overdue)
+            return
+        cause = await self._find_cause(job, pod)
         # The pod may have started during the requests for the cause.
         if not self.is_waiting(view.pods):
             return
+        has_node = pod is not None and bool(pod["spec"].get("nodeName"))
+        growth = memory.describe_growth(job["spec"]["template"])
+        if cause and growth and not has_node:
+            cause += f"; {growth}; if that is too much, lower memoryGrowth.max"
         if cause:
             self._notes.report_blocked("PodNotStarting", f"the pod cannot start yet: {cause}")
         else:
             self._notes.clear_blocked()
         if is_overdue:
+            self.check_timeout(cause)
+
+    def _report_admission(self, queue: str, *, is_overdue: bool) -> None:
+        """Report a wait for Kueue, which counts only toward a timeout that the user has set."""
+        cause = (
+            f"Kueue has not admitted the Job from its queue {queue}; "
+            f"to see why, run: kubectl describe workloads -n {self._cluster.pool.namespace}"
+        )
+        self._notes.report_blocked("AwaitingAdmission", cause)
+        if self._is_default_timeout:
+            self.reset()
+        elif is_overdue:
             self.check_timeout(cause)
 
     async def _find_cause(self, job: Live, pod: Live | None) -> str:
@@ -152,3 +178,10 @@ class StartReports:
                 else "Kubernetes has not placed it on a node"
             )
         return cause
+
+
+def _queue_in_kueue(job: Live) -> str:
+    """Return the queue in which a Job waits for admission by Kueue, or an empty string."""
+    if not job["spec"].get("suspend") or held_for(job):
+        return ""
+    return str(job["metadata"]["labels"].get(_KUEUE_QUEUE, ""))

@@ -143,7 +143,7 @@ class PodOutput:
         pod = {**self.pod, "status": status}
         if self.has_failed:
             # If the container left no termination message, the error quotes the last log line.
-            raise pod_status.failure([pod]).as_error(handler, self._writer.last_line)
+            raise pod_status.failure([pod]).as_error(handler, self.notes, self._writer.last_line)
         container = pod_status.main_containers(pod)[0]
         source = pod["metadata"]["labels"].get(RESULT_FROM)
         log = self.logs[container]

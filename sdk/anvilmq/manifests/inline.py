@@ -15,7 +15,7 @@ from anvilmq.manifests import pod_defaults, specs
 
 POD_OPTIONS: Final = (
     "permanentExitCodes", "startTimeoutSeconds", "activeDeadlineSeconds", "maxDisruptions", "lostPodTimeoutSeconds",
-    "podHistory", "resultFrom",
+    "memoryGrowth", "podHistory", "resultFrom",
 )  # fmt: skip
 POD_DEFAULTS: Final[Mapping[str, Any]] = {
     "startTimeoutSeconds": 3_600,
@@ -101,6 +101,8 @@ def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str
             options = {key: job[key] for key in ("pod", "http", *POD_OPTIONS) if key in job}
             if "pod" in job:
                 options["pod"] = pod_defaults.merge(job["pod"], spec.get("podDefaults"))
+                if "startTimeoutSeconds" not in job:
+                    options["hasDefaultStartTimeout"] = True
                 options |= (
                     {"allowedNames": spec["allowedNames"]} if spec.get("allowedNames") else {}
                 )

@@ -58,6 +58,13 @@ class PodHistory(_Spec, frozen=True):
     ttl_seconds: Seconds | None = None
 
 
+class MemoryGrowth(_Spec, frozen=True):
+    """How much more memory a container gets after an out-of-memory kill."""
+
+    max: str
+    factor: Annotated[float, Meta(ge=1.1, le=10)] = 2
+
+
 class History(_Spec, frozen=True):
     """How many finished runs to keep."""
 
@@ -89,6 +96,7 @@ class JobTemplate(JobPolicy, frozen=True):
     active_deadline_seconds: PositiveSeconds | None = None
     max_disruptions: Annotated[int, Meta(ge=0, le=999)] | None = None
     lost_pod_timeout_seconds: Seconds | None = None
+    memory_growth: MemoryGrowth | None = None
     pod_history: PodHistory | None = None
     result_from: Literal["TerminationMessage", "LastLine", "LastLineText", "Fields"] | None = None
     workspace: bool | None = None

@@ -9,7 +9,7 @@ from anvilmq.context import Job
 from anvilmq.manifests import pod_references
 from anvilmq.manifests.resources import Malformed
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods import attempt, lineage
+from anvilmq.pods import attempt, lineage, memory
 from anvilmq.pods.attempt import AttemptId
 from anvilmq.pods.handlers import Handler, Pool
 from anvilmq.pods.lineage import Lineage
@@ -54,7 +54,7 @@ def render(
         ),
     }
     try:
-        return attempt.job(
+        rendered = attempt.job(
             pool,
             handler,
             attempt_id,
@@ -68,6 +68,15 @@ def render(
         raise HandlerFailed(str(error), permanent=True) from None
     except Malformed as error:
         raise HandlerFailed(f"the handler's pod template is invalid: {error}") from None
+    if handler.memory_growth and notes.progress.memory_kills:
+        template = rendered["spec"]["template"]
+        try:
+            memory.grow(template, handler.memory_growth, notes.progress.memory_kills)
+        except ValueError as error:
+            raise HandlerFailed(f"the handler's pod template is invalid: {error}") from None
+        if growth := memory.describe_growth(template):
+            notes.warn(f"{growth}; to avoid the failed attempts, set that in the manifest")
+    return rendered
 
 
 def _check_references(handler: Handler, job: Job, payload: bytes, notes: Notes) -> None:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from anvilmq.manifests.inline import scheduler_queue
 from anvilmq.manifests.resources import API_VERSION, GROUP, WORKER_POOL, Malformed
-from anvilmq.manifests.specs import Workspace
+from anvilmq.manifests.specs import MemoryGrowth, Workspace
 
 POOL_LABEL: Final = f"{GROUP}/pool"
 """Label that holds the pool's name, on every object that belongs to it."""
@@ -65,7 +65,7 @@ class Handler(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     max_attempts: int | None = None
     attempt_timeout_seconds: int | None = None
     permanent_exit_codes: tuple[int, ...] = ()
-    start_timeout_seconds: int = 300
+    start_timeout_seconds: int | None = None
     ttl_seconds_after_finished: int = 600
     queues: tuple[str, ...] = ()
     active_deadline_seconds: int | None = None
@@ -76,6 +76,8 @@ class Handler(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     result_from: str = ""
     workspace: Workspace | None = None
     allowed_names: dict[str, list[str]] | None = None
+    memory_growth: MemoryGrowth | None = None
+    has_default_start_timeout: bool = False
 
 
 class Pool(msgspec.Struct, frozen=True):

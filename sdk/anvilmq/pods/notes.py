@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from anvilmq.context import Job
+from anvilmq.pods.memory import Kills, Memory
 from anvilmq.tooling.pod_progress import POD_KEY
 from anvilmq_common.workspaces import SCOPE_KEY, WORKSPACE_KEY
 
@@ -25,6 +26,7 @@ class Progress(msgspec.Struct, rename="camel"):
         workspace: The UID of the claim that the latest pod mounted.
         scope: The job ID of the private node that the claim belongs to, unless it belongs to the
             flow.
+        memory_kills: The memory that each container had when it was last killed for using more.
     """
 
     pod: str = msgspec.field(default="", name=POD_KEY)
@@ -35,6 +37,7 @@ class Progress(msgspec.Struct, rename="camel"):
     starts_before_retry: int = 0
     workspace: str | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name=WORKSPACE_KEY)
     scope: str | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name=SCOPE_KEY)
+    memory_kills: dict[str, Memory] | msgspec.UnsetType = msgspec.UNSET
 
 
 def parse_progress(text: str | bytes) -> Progress:
@@ -62,6 +65,11 @@ class Notes:
     def save(self) -> None:
         """Send the progress."""
         self._job.progress(self.progress)
+
+    def record_memory_kills(self, kills: Kills) -> None:
+        """Keep the memory of the containers that were killed, for the job's next attempt."""
+        self.progress.memory_kills = {**(self.progress.memory_kills or {}), **kills}
+        self.save()
 
     def warn(self, message: str) -> None:
         """Add a warning to the job's log."""

@@ -8,8 +8,10 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods import memory
 from anvilmq.pods.attempt import RESULT_FILE, RESULT_FROM
 from anvilmq.pods.handlers import Handler
+from anvilmq.pods.notes import Notes
 from anvilmq.runner.output import with_detail
 
 _MAX_MESSAGE_BYTES: Final = 4 << 10
@@ -24,18 +26,25 @@ class Failure(msgspec.Struct, frozen=True):
     summary: str
     detail: str = ""
     exit_code: int | None = None
+    memory_kills: dict[str, memory.Memory] = {}
 
-    def as_error(self, handler: Handler, last_line: str) -> HandlerFailed:
+    def as_error(self, handler: Handler, notes: Notes, last_line: str) -> HandlerFailed:
         """Return the attempt's error, which quotes the container's termination message.
 
         If there is no message and the container exited with a nonzero code, quote its last log line
         instead. The error is permanent if the code is in the handler's `permanent_exit_codes`.
+
+        With `memoryGrowth`, also record any out-of-memory kill in `notes` for the next attempt.
         """
+        summary = self.summary
+        if self.memory_kills and handler.memory_growth:
+            notes.record_memory_kills(self.memory_kills)
+            summary += f" ({memory.describe_kills(self.memory_kills, handler.memory_growth)})"
         detail = self.detail
         if not detail and self.exit_code:
             detail = last_line
         is_permanent = self.exit_code in handler.permanent_exit_codes
-        return HandlerFailed(with_detail(self.summary, detail), permanent=is_permanent)
+        return HandlerFailed(with_detail(summary, detail), permanent=is_permanent)
 
 
 def is_finished(pod: Live) -> bool:
@@ -97,12 +106,16 @@ def failure(job_pods: Sequence[Live]) -> Failure:
         # using too much disk.
         if status.get("reason"):
             return Failure(f"{subject} failed: {status['reason']}", status.get("message", ""))
-        for name in (*init_containers(pod, sidecars=False), *main_containers(pod)):
-            ended = container_state(pod, name).get("terminated") or {}
+        names = (*init_containers(pod, sidecars=False), *main_containers(pod))
+        ends = {name: container_state(pod, name).get("terminated") or {} for name in names}
+        killed = [name for name, ended in ends.items() if ended.get("reason") == "OOMKilled"]
+        for name, ended in ends.items():
             if ended.get("exitCode"):
                 summary = f"container {name} of {subject} {describe_exit(ended)}"
                 detail = ended.get("message", "") if _message_explains(pod, name, ended) else ""
-                return Failure(summary, detail, ended["exitCode"])
+                return Failure(
+                    summary, detail, ended["exitCode"], memory.of_containers(pod, killed)
+                )
     return Failure("the pod failed without an exit code")
 
 

@@ -153,6 +153,8 @@ spec:
                     message: only a FlowTemplate can have a workspace; move the pod into one of its steps
                   - rule: has(self.pod) || !has(self.resultFrom)
                     message: resultFrom needs a pod
+                  - rule: has(self.pod) || !has(self.memoryGrowth)
+                    message: memoryGrowth needs a pod
                   - rule: >-
                       has(self.pod) ||
                       !(has(self.permanentExitCodes) || has(self.startTimeoutSeconds) || has(self.ttlSecondsAfterFinished))
@@ -267,8 +269,8 @@ spec:
                       type: integer
                       format: int64
                       description: >-
-                        Fails the attempt if its pod has not started after this long. Use 0 to wait indefinitely, for
-                        example with Kueue. Defaults to 300.
+                        Fails the attempt if its pod has not started after this long. Use 0 to wait indefinitely.
+                        Defaults to 300, not counting the time until Kueue admits the Job.
                       minimum: 0
                       maximum: 604800
                     ttlSecondsAfterFinished:
@@ -301,6 +303,21 @@ spec:
                         Use 0 to wait until it has terminated. Defaults to 60.
                       minimum: 0
                       maximum: 604800
+                    memoryGrowth:
+                      description: Gives a container more memory in its next attempt after it was killed for using too much.
+                      type: object
+                      required: [max]
+                      properties:
+                        factor:
+                          type: number
+                          description: Multiplies the container's memory request and limit after each kill. Defaults to 2.
+                          minimum: 1.1
+                          maximum: 10
+                        max:
+                          type: string
+                          description: Largest memory limit that the growth sets, such as 8Gi.
+                          maxLength: 32
+                          pattern: ^[1-9][0-9]*(\.[0-9]+)?([MGT]i?)$
                     resultFrom:
                       type: string
                       description: >-
@@ -340,6 +357,10 @@ spec:
                         type: string
                         description: Name of a queue.
                         maxLength: 128
+                    hasDefaultStartTimeout:
+                      type: boolean
+                      description: >-
+                        Whether startTimeoutSeconds is the default of the handler's resource. The operator sets this in its own pool.
                     allowedNames:
                       description: >-
                         The allowedNames of the handler's FlowTemplate. The operator sets this in its own pool.

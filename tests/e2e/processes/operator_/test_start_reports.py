@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from anvilmq_operator.runner import cluster, pod_attempt
+from anvilmq import JobFailed
+from anvilmq_operator.runner import cluster, pod_attempt, start_reports
 from anvilmq_operator.runner.watches import JobView
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import RUNNING, WAIT
@@ -112,3 +113,59 @@ async def test_outdated_state_does_not_undo_a_start(rig, clock, observed):
         rig.set_pod(job, "Pending", outdated)
         await until(lambda: observed.count(outdated) > 1)
         assert await finish(rig, handle, job) == [FIRST_REPORT]
+
+
+async def queued_in_kueue(rig):
+    """Add a job, and label and suspend its Job as Kueue's webhook does."""
+    handle = await rig.add(None, max_attempts=1)
+    job = await rig.next_job()
+    job["metadata"]["labels"]["kueue.x-k8s.io/queue-name"] = "gpu"
+    job["spec"]["suspend"] = True
+    rig.api.put("Job", job)
+    return handle, job
+
+
+@pytest.mark.parametrize(
+    ("options", "timeout_s"),
+    [({}, 300), ({"start_timeout_seconds": 3_600, "has_default_start_timeout": True}, 3_600)],
+)
+async def test_default_start_timeout_counts_from_the_admission_by_kueue(
+    rig, clock, monkeypatch, options, timeout_s
+):
+    reports = []
+    report = start_reports.StartReports.report
+
+    async def count(self, *arguments, **keywords):
+        await report(self, *arguments, **keywords)
+        reports.append(None)
+
+    monkeypatch.setattr(start_reports.StartReports, "report", count)
+    async with rig.runner(**options):
+        handle, job = await queued_in_kueue(rig)
+        assert await rig.until_blocked(handle, "AwaitingAdmission") == (
+            "Kueue has not admitted the Job from its queue gpu; "
+            "to see why, run: kubectl describe workloads -n shop"
+        )
+        clock.advance(7_200_000)
+        reports.clear()
+        await until(lambda: len(reports) > 2)
+
+        job["spec"]["suspend"] = False
+        rig.api.put("Job", job)
+        rig.set_pod(job, "Pending", {"waiting": {"reason": "ErrImagePull"}})
+        await rig.until_blocked(handle, "PodNotStarting")
+        assert await handle.state() == "active"
+        clock.advance(timeout_s * 1_000)
+        await until(lambda: rig.jobs()[0]["spec"].get("parallelism") == 0)
+        rig.set_pod(job, "Failed", {"terminated": {"exitCode": 137}})
+        with pytest.raises(JobFailed, match=f"within {timeout_s} seconds: .*ErrImagePull"):
+            await handle.result(timeout=WAIT)
+
+
+async def test_explicit_start_timeout_includes_the_wait_for_kueue(rig, clock):
+    async with rig.runner(start_timeout_seconds=300):
+        handle, _ = await queued_in_kueue(rig)
+        await rig.until_blocked(handle, "AwaitingAdmission")
+        clock.advance(300_000)
+        with pytest.raises(JobFailed, match="within 300 seconds: Kueue has not admitted"):
+            await handle.result(timeout=WAIT)
