@@ -41,6 +41,7 @@ ADOPT: Final = f"{GROUP}/adopt"
 ROTATE: Final = f"{GROUP}/rotate-token"
 ROTATED: Final = f"{GROUP}/rotated"
 IMPLICIT: Final = f"{GROUP}/implicit"
+CREATED_WITHOUT_BACKUPS: Final = f"{GROUP}/created-without-backups"
 """Label that marks a Broker that the operator created automatically."""
 CONFIGURED: Final = f"{GROUP}/configured"
 """Annotation on the admin Secret, which outlives its Broker, that says whether that had a spec."""
@@ -269,6 +270,11 @@ class Backup(msgspec.Struct, frozen=True, rename="camel"):
     restore_source: RestoreSource | None = None
 
     @property
+    def cron(self) -> str:
+        """The schedule, or an empty string if backups are created only on request."""
+        return "" if self.schedule == "never" else self.schedule
+
+    @property
     def is_auto(self) -> bool:
         """Whether an empty volume gets the newest backup if there is one, or else stays empty."""
         return self.restore_from == "auto"
@@ -420,6 +426,8 @@ class EffectiveBroker(msgspec.Struct, frozen=True):
     grace_s: int
     operator_namespace: str
     defaults: BrokerDefaults
+    own_backup: Backup | None = None
+    """The backup settings without the schedule that they inherit."""
     defaults_to_one_gateway: bool = False
     has_issued_certificate: bool = False
     """Whether it serves TLS with the operator's certificate, rather than with the user's."""
@@ -457,7 +465,8 @@ def effective(
         resources = DEFAULT_RESOURCES
     storage = spec.storage
     return EffectiveBroker(
-        spec=spec,
+        spec=msgspec.structs.replace(spec, backup=_with_default_schedule(spec.backup, defaults)),
+        own_backup=spec.backup,
         image=broker_image,
         image_pull_policy=pull_policy,
         image_pull_secrets=(spec.image_pull_secrets or defaults.image_pull_secrets or []),
@@ -470,6 +479,14 @@ def effective(
         operator_namespace=operator_namespace,
         defaults=defaults,
     )
+
+
+def _with_default_schedule(backup: Backup | None, defaults: BrokerDefaults) -> Backup | None:
+    """Give backups without a schedule the default one, and its count unless they have their own."""
+    if backup is None or backup.schedule or not defaults.backup.get("schedule"):
+        return backup
+    keep = backup.keep or defaults.backup.get("keep")
+    return msgspec.structs.replace(backup, schedule=defaults.backup["schedule"], keep=keep)
 
 
 def _pod_with_defaults(pod: PodTemplate, defaults: PodTemplate) -> PodTemplate:

@@ -89,6 +89,7 @@ class Reason(StrEnum):
     VERSION_NOT_APPLIED = "VersionNotApplied"
     INVALID_RECREATE_POLICY = "InvalidRecreatePolicy"
     RECREATE_POLICY_REQUIRED = "RecreatePolicyRequired"
+    EARLIER_RUN_UNKNOWN = "EarlierRunUnknown"
     PENDING = "Pending"
     RUNNING = "Running"
     # JobScheduler: RunsHealthy
@@ -200,9 +201,9 @@ DATABASE_PROBLEMS: Final = frozenset(
 """Reasons for DatabaseAvailable=False."""
 
 POLICY_OBSTACLES: Final = frozenset(
-    {Reason.INVALID_RECREATE_POLICY, Reason.RECREATE_POLICY_REQUIRED}
+    {Reason.INVALID_RECREATE_POLICY, Reason.RECREATE_POLICY_REQUIRED, Reason.EARLIER_RUN_UNKNOWN}
 )
-"""Reasons of a new FlowRun that waits until a user gives it a valid recreate policy."""
+"""Reasons of a new FlowRun whose recreate policy cannot be applied without a user's help."""
 
 UNSUCCESSFUL: Final = frozenset(
     {

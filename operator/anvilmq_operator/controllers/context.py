@@ -11,6 +11,7 @@ import msgspec
 import structlog
 
 from anvilmq.admin import Admin
+from anvilmq.manifests.recreate_policy import KEEP_OUTCOME
 from anvilmq_operator import commands, conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.clients.events import Events
@@ -138,6 +139,10 @@ class Context:
         has_new_database = bool(previous_database) and after.database_id != previous_database
         if has_new_database:
             self.registry.note_new_database(namespace, after.database_id)
+        if before is not None and before.missing_records != after.missing_records:
+            for entry in self.registry.of(namespace, model.FLOW_RUN):
+                if entry.recreate_policy == KEEP_OUTCOME and entry.is_open and not entry.flow_id:
+                    self.queue.add(entry.key)
         if after.state is not previous_state or has_new_database:
             # Recheck the namespace's other resources. They are sent to the broker if it became
             # ready, and are otherwise marked as waiting.

@@ -64,7 +64,7 @@ class Entry(msgspec.Struct, frozen=True):
     pins_runs: bool = False
     overdue_at_ms: int = 0
     is_overdue: bool = False
-    has_exceeded_deadline: bool = False
+    can_exceed_deadline: bool = True
     last_run: dict[str, str] | None = None
     is_suspended: bool = False
     request_hash: str = ""
@@ -544,7 +544,7 @@ def entry_of(resource: model.Resource) -> Entry:
         pins_runs=definition.pins_runs(resource),
         overdue_at_ms=overdue_at_ms,
         is_overdue=conditions.is_true(resource.status, Condition.OVERDUE),
-        has_exceeded_deadline=deadlines.was_exceeded(resource),
+        can_exceed_deadline=not (deadlines.was_exceeded(resource) or run.is_started_hook(resource)),
         is_suspended=bool(resource.spec.get("suspend")),
         request_hash=records.request_hash(resource),
         is_recorded=run.is_recorded(resource),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from enum import StrEnum
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -12,8 +12,11 @@ from anvilmq.tooling.connection import versions
 from anvilmq.tooling.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
+from anvilmq_operator.plan.runs import missing_records
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import NEEDS_NEWER_BROKER, STALLED, Condition, Reason, Status
+
+_HOOK_ANNOTATIONS: Final = ("argocd.argoproj.io/hook", "helm.sh/hook")
 
 
 class BrokerState(StrEnum):
@@ -47,6 +50,8 @@ class BrokerView(msgspec.Struct, frozen=True):
     """Since when it has been unready or unreachable, if it is."""
     is_restoring: bool = False
     """Whether a requested restore is waiting for it to start, or to get the definitions."""
+    missing_records: Verdict | None = None
+    """Why its database may lack the records of FlowRuns that have already run."""
 
     def outage_ms(self, now_ms: int) -> int:
         """Return for how long the broker has been unavailable, or 0 if it is available."""
@@ -112,6 +117,7 @@ def broker_view(broker: model.Resource) -> BrokerView:
         is_on_hold="restoreHoldTime" in broker.status,
         unavailable_since_ms=_unavailable_since_ms(broker),
         is_restoring=broker.status.get("restore", {}).get("phase") == Phase.STARTING,
+        missing_records=missing_records.cause(broker),
     )
 
 
@@ -180,13 +186,16 @@ def _concurrency_limit_key(template: model.Resource) -> tuple[str, str] | None:
     return "own", template.key.name
 
 
+def is_hook(resource: model.Resource) -> bool:
+    """Return whether the resource is a hook of Argo CD or Helm."""
+    return any(name in resource.annotations for name in _HOOK_ANNOTATIONS)
+
+
 def is_early_hook(resource: model.Resource) -> bool:
     """Return whether Argo CD or Helm applies the resource before the ordinary resources of its
     release.
     """
-    hooks = ",".join(
-        resource.annotations.get(name, "") for name in ("argocd.argoproj.io/hook", "helm.sh/hook")
-    )
+    hooks = ",".join(resource.annotations.get(name, "") for name in _HOOK_ANNOTATIONS)
     return any(
         hook.strip() in ("PreSync", "pre-install", "pre-upgrade") for hook in hooks.split(",")
     )

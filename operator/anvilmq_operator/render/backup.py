@@ -43,7 +43,7 @@ def settings(backup: Backup | None) -> dict[str, str]:
     location = backup.s3.url.rstrip("/") if backup.s3 else _PATH
     values = {
         LOCATION: location,
-        "ANVILMQ_BACKUP_SCHEDULE": backup.schedule,
+        "ANVILMQ_BACKUP_SCHEDULE": backup.cron,
         "ANVILMQ_BACKUP_KEEP": str(backup.keep or ""),
     }
     if backup.restore_from not in ("", "never"):

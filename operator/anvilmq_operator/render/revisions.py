@@ -27,6 +27,8 @@ class Revision(enum.IntEnum):
     """
     DEFAULT_RESTORE = 3
     """By default, a broker with backups restores an empty volume and stays on hold."""
+    INHERITED_SCHEDULE = 4
+    """A broker with its own backup location and no schedule gets the default schedule."""
 
 
 LATEST_REVISION: Final = max(Revision)

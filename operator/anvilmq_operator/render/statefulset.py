@@ -26,9 +26,11 @@ def stateful_set(
     names: n.Names, broker: EffectiveBroker, volume: Volume, *, revision: Revision = LATEST_REVISION
 ) -> dict[str, Any]:
     """Render the StatefulSet. Parallel pod management lets an unready pod be replaced."""
-    if revision >= Revision.DEFAULT_RESTORE and broker.spec.backup is not None:
-        spec = msgspec.structs.replace(broker.spec, backup=broker.spec.backup.with_defaults())
-        broker = msgspec.structs.replace(broker, spec=spec)
+    backup = broker.spec.backup if revision >= Revision.INHERITED_SCHEDULE else broker.own_backup
+    if revision >= Revision.DEFAULT_RESTORE and backup is not None:
+        backup = backup.with_defaults()
+    spec = msgspec.structs.replace(broker.spec, backup=backup)
+    broker = msgspec.structs.replace(broker, spec=spec)
     template = revisions.apply(broker_pod.template(names, broker), revision)
     (container,) = template["spec"]["containers"]
     if revision >= Revision.MANAGED_CLUSTERS:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from anvilmq import errors
 from tests.unit.argocd.health_checks import health as check_health
 from tests.unit.operator_.harness import NAMESPACE
 
@@ -146,6 +147,41 @@ async def test_deadline_of_a_running_flow_counts_from_the_start_of_the_outage(ha
     assert health(harness, "FlowRun")["status"] == "Degraded"
     await set_broker(harness, is_up=True)
     assert health(harness, "FlowRun")["status"] == "Progressing"
+
+
+def hook(annotation):
+    return {"metadata": {"name": "shop", "annotations": dict(annotation)}, "spec": RUN}
+
+
+HOOKS = [{"argocd.argoproj.io/hook": "PostSync"}, {"helm.sh/hook": "post-upgrade"}]
+
+
+@pytest.mark.parametrize("annotation", HOOKS)
+async def test_started_hook_waits_out_an_outage(harness, annotation):
+    await apply(harness, "FlowTemplate", SPECS["FlowTemplate"])
+    await harness.apply("FlowRun", hook(annotation))
+    await set_broker(harness, is_up=False)
+    for minutes in (11, 360):
+        await wait(harness, minutes)
+        assert health(harness, "FlowRun")["status"] == "Progressing"
+    assert harness.reason("FlowRun", "shop", "Succeeded") == "BrokerNotReady"
+
+
+async def test_hook_whose_submission_is_unconfirmed_waits_out_an_outage(harness):
+    await apply(harness, "FlowTemplate", SPECS["FlowTemplate"])
+    harness.link.failures["RunFlowTemplate"] = [errors.Unavailable("the response was lost")] * 100
+    await harness.apply("FlowRun", hook(HOOKS[0]))
+    await set_broker(harness, is_up=False)
+    await wait(harness, 11)
+    assert health(harness, "FlowRun")["status"] == "Progressing"
+
+
+async def test_hook_that_has_not_started_ends_its_sync(harness):
+    await apply(harness, "FlowTemplate", SPECS["FlowTemplate"])
+    await set_broker(harness, is_up=False)
+    await harness.apply("FlowRun", hook(HOOKS[0]))
+    await wait(harness, 10)
+    assert health(harness, "FlowRun")["status"] == "Degraded"
 
 
 async def test_default_broker_says_when_no_resource_uses_it(harness):

@@ -26,8 +26,8 @@ async def rejects_backup_settings(state: Reconciliation, observed: plan.Observed
         # one rejects.
         return False
     try:
-        if spec.backup.schedule:
-            await state.ctx.preview(state.namespace, Schedule(cron=spec.backup.schedule))
+        if spec.backup.cron:
+            await state.ctx.preview(state.namespace, Schedule(cron=spec.backup.cron))
     except errors.InvalidArgument as error:
         detail = error.message.removeprefix("schedule.cron: ")
         state.stalled = Verdict(Reason.INVALID_SCHEDULE, f"spec.backup.schedule: {detail}")

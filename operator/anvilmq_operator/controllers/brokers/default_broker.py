@@ -62,6 +62,7 @@ async def _create(ctx: Context, namespace: str) -> str:
     """Return the reason if the Broker cannot be created."""
     if not ctx.settings.implicit_brokers:
         return _DISABLED
+    has_backups = bool(ctx.settings.broker_defaults.backup)
     # It has no spec, so that a user's later server-side apply has no field conflicts.
     manifest = {
         "apiVersion": model.API_VERSION,
@@ -70,6 +71,7 @@ async def _create(ctx: Context, namespace: str) -> str:
             "name": model.BROKER_NAME,
             "namespace": namespace,
             "labels": {**ctx.settings.broker_defaults.common_labels, model.IMPLICIT: "true"},
+            "annotations": {} if has_backups else {model.CREATED_WITHOUT_BACKUPS: "true"},
         },
     }
     try:

@@ -51,7 +51,7 @@ class Reconciliation:
         self.new_tokens = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
 
     def with_image(self, image: str) -> EffectiveBroker:
-        spec = msgspec.structs.replace(self.broker.spec, image=image)
+        spec = msgspec.structs.replace(self.broker.spec, image=image, backup=self.broker.own_backup)
         return effective(self.ctx, spec, self.broker.defaults)
 
     async def fetch_version(self) -> str:

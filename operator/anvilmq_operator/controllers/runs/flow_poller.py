@@ -298,7 +298,7 @@ class FlowPoller:
         for entry in entries:
             broker = self._ctx.registry.brokers.get(entry.key.namespace)
             outage_ms = broker.outage_ms(self._ctx.clock.wall_ms()) if broker else 0
-            is_newly_late = outage_ms >= deadlines.DEADLINE_MS and not entry.has_exceeded_deadline
+            is_newly_late = outage_ms >= deadlines.DEADLINE_MS and entry.can_exceed_deadline
             # The message is not compared, because it can vary during one outage.
             is_outdated = entry.reason != verdict.reason or is_newly_late
             if entry.is_open and is_outdated and not entry.paused:

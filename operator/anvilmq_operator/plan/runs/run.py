@@ -142,6 +142,9 @@ def _decide_submission(
         return Step(submit=True)  # The flow may already exist, so the template is not checked.
     if (verdict := policy.obstacle(policy.of(resource))) is not None:
         return Step(status=awaiting_policy(resource, verdict, now_ms))
+    if policy.keeps_outcome(resource) and (verdict := broker.missing_records) is not None:
+        build_status = waiting if verdict.reason in WAITING else awaiting_policy
+        return Step(status=build_status(resource, verdict, now_ms))
     if (step := _await_version(resource, template, now_ms)) is not None:
         return step
     if (obstacle := _template_obstacle(template)) is not None:
@@ -258,7 +261,7 @@ def deletion_deadline_ms(resource: model.Resource, now_ms: int) -> int:
 
 def recreated_by(resource: model.Resource) -> str:
     """Return the name of the tool that would recreate the FlowRun after its deletion, or ""."""
-    if resource.annotations.keys() & {"argocd.argoproj.io/hook", "helm.sh/hook"}:
+    if view.is_hook(resource):
         return ""  # A hook is meant to run again.
     # Argo CD can also track resources by a label that other tools set too, so check its field
     # manager instead.
@@ -304,6 +307,8 @@ def rejected(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[st
 def waiting(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
     """Build the status of a FlowRun that is waiting for its broker or template."""
     main = _unfinished(verdict)
+    if is_started_hook(resource):
+        return view.with_conditions(resource, conditions.waiting(main), now_ms)
     return view.with_conditions(resource, deadlines.waiting(resource, main, now_ms), now_ms)
 
 
@@ -315,13 +320,22 @@ def interrupted(
     Its deadline counts from the start of the outage, because the flow may have run for hours.
     """
     main = _unfinished(verdict)
-    if broker.outage_ms(now_ms) >= deadlines.DEADLINE_MS:
+    if broker.outage_ms(now_ms) >= deadlines.DEADLINE_MS and not is_started_hook(resource):
         return view.with_conditions(resource, deadlines.exceeded(main), now_ms)
     return view.with_conditions(resource, conditions.waiting(main), now_ms)
 
 
+def is_started_hook(resource: model.Resource) -> bool:
+    """Return whether the FlowRun is a hook that may have a flow, and so has no deadline.
+
+    Argo CD retries the sync of a stalled hook, which cancels its flow and starts another.
+    """
+    may_have_flow = bool(flow_id(resource)) or "submitTime" in resource.status
+    return may_have_flow and view.is_hook(resource)
+
+
 def awaiting_policy(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
-    """Build the status of a FlowRun that is stalled until it gets a valid recreate policy."""
+    """Build the status of a FlowRun that is stalled until its recreate policy can be applied."""
     main = _unfinished(verdict)
     _, *others = conditions.stalled(Condition.SUCCEEDED, verdict.reason, verdict.message)
     return view.with_conditions(resource, (main, *others), now_ms)

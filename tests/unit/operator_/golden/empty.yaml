@@ -202,7 +202,7 @@ spec:
         app.kubernetes.io/part-of: anvilmq
         app.kubernetes.io/managed-by: anvilmq-operator
       annotations:
-        anvilmq.io/pod-revision: '3'
+        anvilmq.io/pod-revision: '4'
         instrumentation.opentelemetry.io/inject-python: 'false'
     spec:
       serviceAccountName: anvilmq

@@ -257,7 +257,7 @@ spec:
         app.kubernetes.io/managed-by: anvilmq-operator
       annotations:
         note: x
-        anvilmq.io/pod-revision: '3'
+        anvilmq.io/pod-revision: '4'
         instrumentation.opentelemetry.io/inject-python: 'false'
     spec:
       serviceAccountName: anvilmq

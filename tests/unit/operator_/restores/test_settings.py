@@ -6,6 +6,7 @@ from anvilmq_broker.app import settings as broker_settings
 from anvilmq_operator import model
 from anvilmq_operator.render import names, statefulset
 from anvilmq_operator.render.revisions import Revision
+from tests.unit.operator_.harness import running
 
 DEFAULTS = model.BrokerDefaults(backup={"s3": {"url": "s3://all/"}, "schedule": "@hourly"})
 
@@ -65,13 +66,42 @@ async def test_running_broker_gets_the_defaults_only_with_its_next_image(harness
     assert "ANVILMQ_RESTORE_HOLD" in str(pod_template())
 
 
-def test_backup_with_its_own_location_inherits_nothing():
-    result = settings({"backup": {"claimName": "anvilmq-backups"}})
-    assert (result.backup_location, result.backup_schedule, result.restore_from) == (
-        "/backups",
-        "",
-        "/backups/",
-    )
+@pytest.mark.parametrize(
+    ("own", "schedule", "keep"),
+    [
+        ({}, "@hourly", 48),
+        ({"keep": 3}, "@hourly", 3),
+        ({"schedule": "@daily"}, "@daily", 7),
+        ({"schedule": "never"}, "", 7),
+    ],
+)
+def test_backup_with_its_own_location_inherits_only_a_missing_schedule(own, schedule, keep):
+    defaults = model.BrokerDefaults(backup=DEFAULTS.backup | {"keep": 48, "restoreFrom": "never"})
+    result = settings({"backup": {"claimName": "anvilmq-backups"} | own}, defaults)
+    assert (result.backup_schedule, result.backup_keep) == (schedule, keep)
+    assert (result.backup_location, result.restore_from) == ("/backups", "/backups/")
+
+
+def test_schedule_can_be_turned_off_for_the_default_location():
+    assert settings({"backup": {"schedule": "never"}}).backup_schedule == ""
+
+
+async def test_running_broker_inherits_the_schedule_only_with_its_next_image(tmp_path, monkeypatch):
+    backup = {"claimName": "anvilmq-backups"}
+    async with running(tmp_path, backup=DEFAULTS.backup) as harness:
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                "anvilmq_operator.render.revisions.LATEST_REVISION", Revision.DEFAULT_RESTORE
+            )
+            await harness.set_broker(image="broker:1", backup=backup)
+        await harness.converge("Broker", "default")
+        assert "BACKUP_SCHEDULE" not in str(
+            harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
+        )
+        await harness.set_broker(image="broker:2", backup=backup, suspend=True)
+        assert "BACKUP_SCHEDULE" in str(
+            harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
+        )
 
 
 def test_backup_without_any_location_is_rejected():
