@@ -59,8 +59,8 @@ def test_switch_and_renewal_neither_lose_nor_repeat_a_job(kubectl):
 
     uid, expiry = kubectl.get(POD)["metadata"]["uid"], served_expiry(kubectl)
     with load.under_load(kubectl, "renewal"):
-        kubectl.patch("secret/anvilmq-auto-tls", {"data": {"tls.crt": ""}})
-        kubectl("annotate", BROKER, "test.anvilmq.io/renew=now")
+        (commands,) = snippets.read(GUIDE, "The operator renews", "To use your own certificate")
+        backups.follow(kubectl, commands.text)
         wait_until(lambda: served_expiry(kubectl).isdisjoint(expiry), "a renewal", WAIT_S)
     assert kubectl.get(POD)["metadata"]["uid"] == uid
     assert job(kubectl, running)["starts"] == 1

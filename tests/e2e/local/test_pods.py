@@ -52,3 +52,12 @@ def test_sub_path_beside_a_sidecar_is_mounted_unless_it_is_a_link(laptop):
     assert "same network and files" in command.err, command.err
     assert "cannot mount its subPath, because 'part' is a symbolic link" in command.err
     assert "reached" not in command.err
+
+
+def test_termination_message_path_collects_an_unchanged_programs_output_file(laptop):
+    script = """echo '["a.csv", "b.csv"]' > /tmp/files"""
+    write(
+        laptop.directory,
+        template(step("list", script, main={"terminationMessagePath": "/tmp/files"})),
+    )
+    assert json.loads(laptop.run("try", "pipeline.yaml").out) == {"list": ["a.csv", "b.csv"]}

@@ -7,6 +7,7 @@ import warnings
 from pathlib import Path
 
 import pytest
+import yaml
 
 from anvilmq import errors, testing
 from tests.support.manifests import container, resource, secret, step, template, write
@@ -214,3 +215,25 @@ async def test_schedule_uses_utc_by_default(tmp_path):
         stub = env.stub("a")
         await env.advance("24h")
         assert [call.env["VALUE"][10:] for call in stub.calls] == ["T02:00:00.000Z"]
+
+
+@pytest.mark.parametrize(
+    ("failing", "started"),
+    [
+        ([], ["build", "deploy"]),
+        (["build"], ["alert", "build"]),
+        (["deploy"], ["alert", "build", "deploy", "undo"]),
+    ],
+)
+async def test_rollback_from_the_guide_runs_only_if_its_step_has_failed(run, failing, started):
+    guide = (EXAMPLES.parents[1] / "docs/howto/migrate-from-argo-workflows.md").read_text()
+    recipe = re.search(r"Handle a failure .*\| Set (.*?)\. \*\*", guide)[1]
+    fields = "\n".join(re.findall(r"`(.*?)`", recipe)).replace("TASK", "deploy")
+    steps = [
+        step("build"),
+        step("deploy", dependsOn=["build"]),
+        step("undo", **yaml.safe_load(fields)),
+        step("alert", dependsOn=["deploy"], runIf="Failed"),
+    ]
+    _, calls = await run(template(*steps), failing=failing)
+    assert sorted(calls) == started
