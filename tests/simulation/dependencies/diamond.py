@@ -81,7 +81,7 @@ class Diamond:
             cron, zone = "0 */6 * * *", ""
         options = self._options[name]
         define = partial(self.broker.define, name, cron, AFTER[name], time_zone=zone, **options)
-        # Nobody applies an edit whose dry run says that it loses a date (rule 6.19).
+        # An edit is not applied if its dry run says that it loses a date (rule 6.19).
         if "does not run" not in " ".join((await define(dry_run=True)).warnings):
             self.story.append((name, cron, zone))
             self._timings[name] = (hour, ZoneInfo(zone or "UTC"))

@@ -79,7 +79,7 @@ def _cycle(name: str, other: str) -> Rejection:
 
 
 def describe_surprises(db: Database, definition: Scheduler, allowed: list[str] | None) -> list[str]:
-    """Warn if a new definition's next tick would wait for good, or for a tick later than itself."""
+    """Warn if the next tick would wait indefinitely, or for a tick later than itself."""
     tick_ms = definition.next_tick_ms
     if tick_ms is None or not definition.spec.after:
         return []
