@@ -64,7 +64,8 @@ async def doctor(
 
 
 def _print_row(cli: Cli, finding: Finding) -> None:
-    cli.terminal.out(f"{finding.status:<9}{finding.check:<13}{finding.detail}")
+    detail = cli.terminal.with_program(finding.detail)
+    cli.terminal.out(f"{finding.status:<9}{finding.check:<13}{detail}")
     if finding.remedy:
         cli.terminal.out(f"{'':<22}{cli.terminal.with_program(finding.remedy)}")
 
