@@ -90,7 +90,7 @@ SELECT q.queue_id, (
 -- params: after_ms int, max_rows small
 -- each: queue_id small
 SELECT (SELECT group_concat(number) FROM (
-    SELECT '' || j.id AS number FROM jobs AS j WHERE j.queue_id IN (q.queue_id) AND j.state = FAILED
+    SELECT j.id AS number FROM jobs AS j WHERE j.queue_id IN (q.queue_id) AND j.state = FAILED
     AND IN_FINISH_INDEX AND j.finished_at > :after_ms
     ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :max_rows
 ) AS checked) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
@@ -99,8 +99,7 @@ SELECT (SELECT group_concat(number) FROM (
 -- Group failed jobs by their queue and by what started them.
 -- each: job_id int
 SELECT j.queue_id, j.scheduler, f.template, f.is_direct, min(j.finished_at), max(j.finished_at)
-FROM jobs AS j LEFT JOIN flows AS f ON f.root_id = j.flow_id
-WHERE j.id IN (SELECT :job_id FROM rows)
+FROM rows CROSS JOIN jobs AS j ON j.id = :job_id LEFT JOIN flows AS f ON f.root_id = j.flow_id
 GROUP BY j.queue_id, j.scheduler, f.template, f.is_direct;
 
 -- name: get_small_payloads

@@ -46,7 +46,7 @@ class Receiver(NamedTuple):
 
 
 class Hints(NamedTuple):
-    """What an error tells the user to check, which depends on how the sender is configured.
+    """The settings that an error advises the user to check, which differ between senders.
 
     Attributes:
         proxy: If the proxy cannot be reached.

@@ -93,7 +93,7 @@ class Ledger:
 
     @property
     def records(self) -> tuple[Record, ...]:
-        """What a sender must save, with the latest report first."""
+        """The records that a sender must save, with the latest report first."""
         return tuple(sorted(self._records.values(), key=lambda record: -record.reported_at_ms))
 
     @property
@@ -152,7 +152,7 @@ class Ledger:
         return list(reports.values()) if self._has_waited(now_ms) else []
 
     def record(self, reports: Iterable[Report], now_ms: int) -> None:
-        """Record that the receiver has been told about these entries."""
+        """Record that the receiver has accepted these entries."""
         self._ended = {
             key: record
             for key, record in self._ended.items()

@@ -15,7 +15,7 @@ _MAX_SAFE_LENGTH: Final = 255
 
 
 class SubjectType(StrEnum):
-    """What a problem is about."""
+    """The type of a problem's subject."""
 
     BROKER = "Broker"
     QUEUE = "Queue"
