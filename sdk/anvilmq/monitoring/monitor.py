@@ -135,7 +135,7 @@ class Monitor:
             f"AnvilMQ broker `{harmless(self._options.name)}`:",
             items,
             total=total,
-            closing_line=lambda count: bodies.more_changes(count, "anvilmq doctor"),
+            closing_line=lambda count: bodies.more_changes(count, "`anvilmq doctor`"),
             fields={"broker": self._options.name},
         )
         proxy = proxy_for(str(receiver.url))

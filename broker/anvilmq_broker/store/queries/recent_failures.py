@@ -52,9 +52,10 @@ def _sources(
     sources: defaultdict[int, list[FailureSource]] = defaultdict(list)
     if not numbers:
         return sources
-    for row in db.run_each("failure_sources", numbers):
-        queue_id, scheduler, template, is_direct, first_at_ms, last_at_ms = row
-        sources[queue_id].append(
-            FailureSource(scheduler or "", template or "", bool(is_direct), first_at_ms, last_at_ms)
-        )
+    finish_times: defaultdict[tuple[int, str, str, bool], list[int]] = defaultdict(list)
+    for queue_id, scheduler, template, is_direct, at_ms in db.run_each("failure_sources", numbers):
+        finish_times[queue_id, scheduler or "", template or "", bool(is_direct)].append(at_ms)
+    for (queue_id, scheduler, template, is_direct), times in finish_times.items():
+        source = FailureSource(scheduler, template, is_direct, min(times), max(times))
+        sources[queue_id].append(source)
     return sources

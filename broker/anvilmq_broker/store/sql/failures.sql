@@ -96,11 +96,10 @@ SELECT (SELECT group_concat(number) FROM (
 ) AS checked) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
 
 -- name: failure_sources
--- Group failed jobs by their queue and by what started them.
+-- Get the queue and the finish time of each job, and the scheduler and the template that started it.
 -- each: job_id int
-SELECT j.queue_id, j.scheduler, f.template, f.is_direct, min(j.finished_at), max(j.finished_at)
-FROM rows CROSS JOIN jobs AS j ON j.id = :job_id LEFT JOIN flows AS f ON f.root_id = j.flow_id
-GROUP BY j.queue_id, j.scheduler, f.template, f.is_direct;
+SELECT j.queue_id, j.scheduler, f.template, f.is_direct, j.finished_at
+FROM rows CROSS JOIN jobs AS j ON j.id = :job_id LEFT JOIN flows AS f ON f.root_id = j.flow_id;
 
 -- name: get_small_payloads
 -- Get the payloads that are no larger than a limit.

@@ -156,9 +156,9 @@ def body(notice: Notice, format: Format) -> dict[str, Any]:
     if notice.cluster:
         fields["cluster"] = notice.cluster
         cluster = f" of cluster `{notice.cluster}`"
-    command = "kubectl get jobschedulers,flowruns,flowtemplates"
+    command = "`kubectl get jobschedulers,flowruns,flowtemplates`"
     if notice.reports:
-        command = "anvilmq doctor"
+        command = "`anvilmq doctor`"
 
     def closing_line(count: int) -> str:
         return commands.with_namespace(bodies.more_changes(count, command), namespace)

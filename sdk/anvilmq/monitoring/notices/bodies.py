@@ -78,7 +78,7 @@ def timestamp(at_ms: int) -> str:
 def more_changes(count: int, command: str) -> str:
     """Return the closing line, which counts the changes that did not fit."""
     changes = "is 1 more change" if count == 1 else f"are {count} more changes"
-    return f"There {changes}. Run `{command}`."
+    return f"There {changes}. Run {command}."
 
 
 def build(
