@@ -75,7 +75,7 @@ async def test_history_and_repair_have_no_serious_accessibility_violation(page):
     await press(page, "Show plan")
     await shows(page, "dialog", "Retry load")
     assert await serious_violations(page) == []
-    await press(page, "Repair 3 ticks")
+    await press(page, "Repair 4 ticks")
     await shows(page, "#repair", "Repair running")
     assert await serious_violations(page) == []
     await page.goto("/schedulers")
@@ -100,6 +100,8 @@ async def test_day_with_an_edited_rerun_is_left_out_and_then_marked_as_done(site
     await press(page, "Run again…")
     await shows(page, "#history-notice", "lists this as a manual run")
     await page.get_by_label("Run for").fill("2030-12-23T09:00")
+    await press(page, "Start")
+    await shows(page, "#notice", "these completed steps would run again")
     async with page.expect_navigation():
         await press(page, "Start")
     for _ in range(3):
@@ -111,7 +113,7 @@ async def test_day_with_an_edited_rerun_is_left_out_and_then_marked_as_done(site
     await shows(page, "dialog h1", "not done, but none selected")
     await expect(page.locator("dialog")).not_to_contain_text("--")
     await press(page, "Include manually run")
-    await shows(page, "dialog h1", "Repair 3 ticks of billing?")
+    await shows(page, "dialog h1", "Repair 4 ticks of billing?")
 
     await page.goto(day)
     assert await serious_violations(page) == []
@@ -126,7 +128,7 @@ async def test_day_with_an_edited_rerun_is_left_out_and_then_marked_as_done(site
     await shows(page, "#problems", "2 failed, 1 missed since 2030-12-20.")
 
 
-async def test_plan_of_a_missed_day_does_not_say_that_nothing_is_left(page):
+async def test_plan_of_a_missed_day_selects_it(page):
     await sign_in(page, f"{PAGE}&day=2030-12-22")
     await show_plan(page, "Repair this day…")
     await shows(page, "dialog h1", "Repair 1 tick of billing?")

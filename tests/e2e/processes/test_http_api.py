@@ -107,7 +107,7 @@ async def test_retry_in_the_dashboard_is_logged_with_the_user_of_a_trusted_proxy
         async with http_client(server.url) as browser:
             headers = {"x-forwarded-user": "adaë@example.com".encode()}
             assert (
-                await browser.post(f"/actions/retry-job?id={job_id}&confirmed=1", headers=headers)
+                await browser.post(f"/actions/retry-job?id={job_id}", headers=headers)
             ).status_code < 400
 
     lines = [
