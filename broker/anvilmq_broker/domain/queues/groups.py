@@ -8,7 +8,7 @@ can be in the ready queue, so a claim never examines a blocked group.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -65,7 +65,7 @@ QueueEntry = tuple[int, int, int]
 """A job's number, followed by its `ready_at` and `ready_seq`."""
 
 
-class Member(NamedTuple):
+class Member(msgspec.Struct, frozen=True, gc=False):
     """A job of a group that is waiting to start or to resume."""
 
     number: int

@@ -53,16 +53,16 @@ def split_blobs(
     start = 1
     encoded_rows: list[list[Scalar]] = []
     for row in rows:
-        fields: list[Scalar] = []
-        for index, value in enumerate(row):
-            if index not in blob_indexes:
-                fields.append(value)
-            elif value is None:
-                fields += (None, None)
+        fields: list[Scalar] = list(row)
+        # Each blob becomes two fields, so start at the end to keep the other indexes valid.
+        for index in reversed(blob_indexes):
+            blob = row[index]
+            if blob is None:
+                fields.insert(index, None)
             else:
-                fields += (start, len(value))
-                start += len(value)
-                pieces.append(value)
+                fields[index : index + 1] = (start, len(blob))
+                start += len(blob)
+                pieces.append(blob)
         encoded_rows.append(fields)
     # substr() returns NULL for an empty blob, so always bind at least one byte.
     return encoded_rows, b"".join(pieces) or b"\0"
