@@ -20,6 +20,7 @@ from anvilmq_common.jobs import MAX_RESULT_BYTES
 
 MAX_MESSAGE_BYTES: Final = 4 << 10
 """The kubelet reads this much from the end of a termination message."""
+_KILLED_EXIT_CODE: Final = 137
 _FALLBACK_LINES: Final = 80
 _FALLBACK_BYTES: Final = 2 << 10
 
@@ -136,6 +137,8 @@ class PodOutput:
         line of its log. If that is unusable, the job still succeeds, and its result is marked as
         unavailable.
         """
+        if handler.memory_growth:
+            self._assume_memory_kills()
         status = {
             "phase": "Failed" if self.has_failed else "Succeeded",
             "containerStatuses": self._statuses,
@@ -154,6 +157,13 @@ class PodOutput:
             return results.from_message(self._job, pod, container, source)
         except results.Unusable as error:
             return output.unavailable(self._job, str(error))
+
+    def _assume_memory_kills(self) -> None:
+        """Take each SIGKILL for an out-of-memory kill, which Podman and stubs do not report."""
+        for status in self._statuses:
+            ended = status["state"]["terminated"]
+            if ended["exitCode"] == _KILLED_EXIT_CODE:
+                ended["reason"] = "OOMKilled"
 
     def _result_from_log(self, pod: dict[str, Any], log: ContainerLog, result_from: str) -> object:
         """Return the result in the last line of a container's log. Raises Unusable."""

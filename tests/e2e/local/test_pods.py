@@ -61,3 +61,17 @@ def test_termination_message_path_collects_an_unchanged_programs_output_file(lap
         template(step("list", script, main={"terminationMessagePath": "/tmp/files"})),
     )
     assert json.loads(laptop.run("try", "pipeline.yaml").out) == {"list": ["a.csv", "b.csv"]}
+
+
+def test_memory_grows_after_a_kill(laptop):
+    script = "dd if=/dev/zero of=/dev/null bs=40M count=1 && echo $LIMIT > /dev/termination-log"
+    limit = {"resourceFieldRef": {"resource": "limits.memory", "divisor": "1Mi"}}
+    main = {
+        "resources": {"limits": {"memory": "16Mi"}},
+        "env": [{"name": "LIMIT", "valueFrom": limit}],
+    }
+    hungry = step("hungry", script, main=main)
+    hungry["job"] |= {"memoryGrowth": {"factor": 4, "max": "1Gi"}, "backoff": {"delaySeconds": 0}}
+    hungry["job"]["maxAttempts"] = 2
+    write(laptop.directory, template(hungry))
+    assert json.loads(laptop.run("try", "pipeline.yaml").out) == {"hungry": 64}
