@@ -28,5 +28,10 @@ async def test_template_keeps_its_hash_handlers_and_revision(name, tmp_path):
 
     assert stored.owner.spec_hash == recorded["FlowTemplate"]["status"]["appliedHash"]
     assert current["FlowTemplate"]["status"]["appliedHash"] == stored.owner.spec_hash
-    assert current["WorkerPool"]["spec"]["handlers"] == recorded["WorkerPool"]["spec"]["handlers"]
+    # This mark only leaves a wait for Kueue out of the start timeout.
+    marked = [
+        handler | {"hasDefaultStartTimeout": True} if "pod" in handler else handler
+        for handler in recorded["WorkerPool"]["spec"]["handlers"]
+    ]
+    assert current["WorkerPool"]["spec"]["handlers"] == marked
     assert current["ControllerRevision"]["data"] == recorded["ControllerRevision"]["data"]

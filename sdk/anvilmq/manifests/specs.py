@@ -62,7 +62,7 @@ class MemoryGrowth(_Spec, frozen=True):
     """How much more memory a container gets after an out-of-memory kill."""
 
     max: str
-    factor: Annotated[float, Meta(ge=1.1, le=10)] = 2
+    factor_percent: Annotated[int, Meta(ge=110, le=1_000)] = 200
 
 
 class History(_Spec, frozen=True):

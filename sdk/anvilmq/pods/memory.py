@@ -96,7 +96,7 @@ def _next(killed: Memory, growth: MemoryGrowth) -> Memory:
     """Return the memory for the next attempt. The request keeps its proportion to the limit."""
     if not killed.size:
         return killed
-    multiplied = _round_up(killed.size * Decimal(str(growth.factor)))
+    multiplied = _round_up(Decimal(killed.size) * growth.factor_percent / 100)
     size = min(multiplied, math.ceil(quantities.parse(growth.max)))
     request = min(_round_up(Decimal(killed.request) * size / killed.size), size)
     return Memory(request, size if killed.limit else 0)

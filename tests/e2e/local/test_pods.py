@@ -71,7 +71,10 @@ def test_memory_grows_after_a_kill(laptop):
         "env": [{"name": "LIMIT", "valueFrom": limit}],
     }
     hungry = step("hungry", script, main=main)
-    hungry["job"] |= {"memoryGrowth": {"factor": 4, "max": "1Gi"}, "backoff": {"delaySeconds": 0}}
+    hungry["job"] |= {
+        "memoryGrowth": {"factorPercent": 400, "max": "1Gi"},
+        "backoff": {"delaySeconds": 0},
+    }
     hungry["job"]["maxAttempts"] = 2
     write(laptop.directory, template(hungry))
     assert json.loads(laptop.run("try", "pipeline.yaml").out) == {"hungry": 64}

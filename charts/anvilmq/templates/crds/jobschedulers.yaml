@@ -631,11 +631,12 @@ spec:
                     type: object
                     required: [max]
                     properties:
-                      factor:
-                        type: number
-                        description: Multiplies the container's memory request and limit after each kill. Defaults to 2.
-                        minimum: 1.1
-                        maximum: 10
+                      factorPercent:
+                        type: integer
+                        format: int32
+                        description: Memory of the next attempt, as a percentage of what the killed container had. Defaults to 200.
+                        minimum: 110
+                        maximum: 1000
                       max:
                         type: string
                         description: Largest memory limit that the growth sets, such as 8Gi.
