@@ -47,7 +47,8 @@ async def test_implicit_broker_has_no_mark_by_which_a_deployment_tool_would_prun
     await harness.settle(within_s=5)
     metadata = harness.api.get("Broker", "default")["metadata"]
     assert metadata["labels"] == {"anvilmq.io/implicit": "true"}
-    assert not metadata.keys() & {"annotations", "ownerReferences"}
+    assert metadata["annotations"] == {"anvilmq.io/created-without-backups": "true"}
+    assert "ownerReferences" not in metadata
 
 
 async def test_flow_run_from_git_gives_its_broker_half_a_minute_to_arrive(harness):

@@ -1,7 +1,7 @@
 """Decides whether a broker may lack the record of a FlowRun that has already run (rule 8.8).
 
-A rebuilt namespace cannot be told from a new one, unless a backup location is searched or a user
-confirms it. Until then, a FlowRun with the policy KeepOutcome does not start.
+A rebuilt namespace looks like a new one until a backup location has been searched, or a user has
+applied a Broker. Until then, a FlowRun with the policy KeepOutcome does not start.
 """
 
 from typing import Final
