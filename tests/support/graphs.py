@@ -31,7 +31,7 @@ from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter, JobRecord, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import Trim
-from anvilmq_broker.domain.messages.queues import GetQueue
+from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues
 from anvilmq_broker.domain.messages.storage import GetStorageInfo
 from anvilmq_broker.domain.messages.templates import (
     DeleteTemplate,
@@ -337,6 +337,7 @@ def _limit_edit_workload(store: StoreDriver) -> Iterator[str]:
     holder = RunningGraph(store, store.send(RunTemplate("limited")).flow)
     store.reap(timed_out=[bundles.lease(store.start("graphs"))])
     store.send(RetryFlow(failed.ref))
+    store.query(ListQueues("graphs", include_failures=True))
     store.clock.advance(2)
     store.reap(expired=[failed.ref])
     yield "time out an attempt and a retry of a limited run"

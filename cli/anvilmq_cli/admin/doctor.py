@@ -75,7 +75,7 @@ def _is_failure(finding: Finding, *, strict: bool) -> bool:
         return True
     if not strict:
         return False
-    if finding.problem is not None:
-        return not finding.problem.is_expected
+    if (problem := finding.problem) is not None:
+        return not (problem.is_expected or problem.may_be_starting)
     # A probe must not pass because its token cannot read the queues.
     return finding.check == "workers" and finding.status == "skipped"

@@ -31,6 +31,7 @@ CHECKS: Final = {
     Kind.REPAIR_STOPPED: "repairs",
     Kind.TICKS_UNDONE: "ticks",
     Kind.OLD_APPROVAL: "approvals",
+    Kind.AWAITING_SLOT: "slots",
     Kind.DEAD_LETTERS_DELAYED: "letters",
     Kind.FAILURES_DELETED: "failures",
     Kind.WRITES_LOST: "writes",

@@ -52,7 +52,7 @@ class QueueConfig(_message.Message):
     def __init__(self, max_active: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., group_concurrency: _Optional[int] = ..., group_rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., on_group_failure: _Optional[_Union[GroupFailurePolicy, str]] = ..., ordering_delay_ms: _Optional[int] = ..., defaults: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ..., max_completed: _Optional[int] = ..., max_failed: _Optional[int] = ..., max_jobs: _Optional[int] = ..., paused: _Optional[bool] = ..., dead_letter_queue: _Optional[str] = ..., dead_letter_job: _Optional[str] = ..., dead_letter_expired: _Optional[bool] = ...) -> None: ...
 
 class Queue(_message.Message):
-    __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count", "retrying_count", "retrying_count_is_capped", "recent", "prioritized_count", "blocked", "group_wait", "recent_failures", "paused_at_ms", "pause_is_orphaned")
+    __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count", "retrying_count", "retrying_count_is_capped", "recent", "prioritized_count", "blocked", "group_wait", "recent_failures", "paused_at_ms", "pause_is_orphaned", "slot_wait")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +75,7 @@ class Queue(_message.Message):
     RECENT_FAILURES_FIELD_NUMBER: _ClassVar[int]
     PAUSED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     PAUSE_IS_ORPHANED_FIELD_NUMBER: _ClassVar[int]
+    SLOT_WAIT_FIELD_NUMBER: _ClassVar[int]
     queue: str
     config: QueueConfig
     counts: _types_pb2.JobCounts
@@ -97,7 +98,16 @@ class Queue(_message.Message):
     recent_failures: RecentFailures
     paused_at_ms: int
     pause_is_orphaned: bool
-    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., retrying_count_is_capped: _Optional[bool] = ..., recent: _Optional[_Union[QueueMetricPoint, _Mapping]] = ..., prioritized_count: _Optional[int] = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ..., group_wait: _Optional[_Union[GroupWait, _Mapping]] = ..., recent_failures: _Optional[_Union[RecentFailures, _Mapping]] = ..., paused_at_ms: _Optional[int] = ..., pause_is_orphaned: _Optional[bool] = ...) -> None: ...
+    slot_wait: SlotWait
+    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., retrying_count_is_capped: _Optional[bool] = ..., recent: _Optional[_Union[QueueMetricPoint, _Mapping]] = ..., prioritized_count: _Optional[int] = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ..., group_wait: _Optional[_Union[GroupWait, _Mapping]] = ..., recent_failures: _Optional[_Union[RecentFailures, _Mapping]] = ..., paused_at_ms: _Optional[int] = ..., pause_is_orphaned: _Optional[bool] = ..., slot_wait: _Optional[_Union[SlotWait, _Mapping]] = ...) -> None: ...
+
+class SlotWait(_message.Message):
+    __slots__ = ("job_id", "since_at_ms")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    since_at_ms: int
+    def __init__(self, job_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ...) -> None: ...
 
 class RecentFailures(_message.Message):
     __slots__ = ("sources",)

@@ -263,6 +263,29 @@ async def forget_approval(scene):
     await wait_a_week(scene)
 
 
+async def hold_slot(scene):
+    """Start a run that waits for its approval, and another that needs the same slot."""
+    root = graphs.root(
+        graphs.step("release", signal=30 * DAY_MS),
+        graphs.step("ship", "release", job={"queue": "mail"}),
+    )
+    await scene.store_template("deploy", root, concurrency={"limit": 1})
+    scene.holder = await scene.run_template("deploy")
+    await scene.run_template("deploy")
+
+
+async def wait_for_slot(scene):
+    await hold_slot(scene)
+    await scene.engine.advance(DAY_MS)
+
+
+async def cancel_slot_holder(scene):
+    explanation = await scene.follow("job why")
+    assert scene.holder in explanation
+    code, _ = await scene.cli(f"anvilmq flow cancel {scene.holder}")
+    assert code == 0
+
+
 async def start_maintenance(scene):
     await scene.admin.set_maintenance(system_api.SetMaintenanceRequest(enabled=True))
 
@@ -334,6 +357,7 @@ CASES = [
     reported(Kind.REPAIR_STOPPED, fail_repair, run("schedule repair")),
     reported(Kind.TICKS_UNDONE, fail_tick_and_complete_the_next, run("schedule repair", "mail")),
     reported(Kind.OLD_APPROVAL, forget_approval, run("flow approve", "mail")),
+    reported(Kind.AWAITING_SLOT, wait_for_slot, cancel_slot_holder),
     reported(Kind.DEAD_LETTERS_DELAYED, delay_dead_letter, expand_volume),
     reported(Kind.FAILURES_DELETED, crowd_out_old_failure, wait_a_week),
     reported(Kind.WRITES_LOST, record_lost_writes, wait_a_week),

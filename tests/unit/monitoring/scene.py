@@ -74,8 +74,9 @@ class Scene(Watched):
             command = command.replace(placeholder, value)
         if start in _NEED_CONFIRMATION:
             command += " --yes"
-        code, _ = await self.while_polling(self.cli(command))
+        code, output = await self.while_polling(self.cli(command))
         assert code == 0, command
+        return output
 
     async def while_polling(self, call):
         """Await a call that may need the broker to look at its backup's process."""

@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from anvilmq_proto.v1.job_service_pb2 import JobFilter, RetryJobsRequest
 
 ERROR = "ConnectionError: the database is down"
@@ -72,3 +74,31 @@ async def test_hours_outage_with_10_000_failures_sends_at_most_five_notices(shop
     assert {(queue, "FailedJobs") for queue in queues} <= set(changes)
     assert sorted(changes[-3:]) == [(queue, "Recovered") for queue in sorted(queues)]
     assert len(shop.chat.notices) <= 5, changes
+
+
+@pytest.mark.parametrize("minutes_until_retry", [20, 180])
+async def test_outage_that_reaches_one_queue_after_another_sends_at_most_five_notices(
+    shop, minutes_until_retry
+):
+    queues = [f"tenant-{number:02}" for number in range(15)]
+    for count in range(1, 16):
+        for queue in queues[:count]:
+            await shop.add_failed(queue)
+        await shop.wait(4)
+    await shop.wait(minutes_until_retry, step=5)
+    for queue in queues:
+        await shop.admin.retry_jobs(RetryJobsRequest(filter=JobFilter(queue=queue)))
+        await shop.work_off(queue)
+    await shop.wait(120, step=5)
+    changes = set(shop.chat.changes())
+    assert changes == {(queue, news) for queue in queues for news in ("FailedJobs", "Recovered")}
+    assert len(shop.chat.notices) <= 5
+
+
+async def test_failures_in_other_queues_do_not_hold_back_a_missing_worker_for_long(shop):
+    for queue in ("payouts", "exports"):
+        await shop.add_failed(queue)
+        await shop.wait(16)
+    await shop.add("mail")
+    await shop.wait(6)
+    assert shop.chat.changes()[-1] == ("mail", "NoWorker")

@@ -86,6 +86,13 @@ class GroupWait(Value, frozen=True):
     holder: JobRef
 
 
+class SlotWait(Value, frozen=True):
+    """A run that is waiting for a concurrency slot."""
+
+    job: JobRef
+    since_ms: int
+
+
 class FailureSource(Value, frozen=True):
     """A queue's recently failed jobs that were started in the same way.
 
@@ -126,6 +133,7 @@ class QueueRecord(Value, frozen=True):
     blocked: Blocked | None = None
     group_wait: GroupWait | None = None
     recent_failures: tuple[FailureSource, ...] | None = None
+    slot_wait: SlotWait | None = None
 
 
 class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):

@@ -127,6 +127,9 @@ def queue_message(record: QueueRecord) -> pb.Queue:
         message.recent_failures.SetInParent()
         for source in record.recent_failures:
             message.recent_failures.sources.add(**asdict(source))
+    if record.slot_wait is not None:
+        message.slot_wait.job_id = format_job_id(record.slot_wait.job)
+        message.slot_wait.since_at_ms = record.slot_wait.since_ms
     if record.totals is not None:
         message.totals.added, message.totals.completed, message.totals.failed = record.totals
     if record.recent is not None:

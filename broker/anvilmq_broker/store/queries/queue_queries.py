@@ -24,7 +24,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import group_queries, job_scans, recent_failures
+from anvilmq_broker.store.queries import group_queries, job_scans, recent_failures, slot_lines
 from anvilmq_broker.store.schema import count_key
 
 MAX_CHECKED_DELAYS: Final = 5_000
@@ -74,6 +74,7 @@ def list_queues(cache: Cache, db: Database, query: ListQueues, now_ms: int) -> Q
         records = _with_retrying(cache, db, records)
     if query.include_failures:
         records = recent_failures.add_to(cache, db, records, now_ms)
+        records = slot_lines.add_to(cache, db, records)
     return QueuePage(records, cursor)
 
 

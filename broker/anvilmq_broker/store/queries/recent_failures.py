@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.queues import FailureSource, QueueRecord
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import handled_failures
 from anvilmq_common.jobs import RECENT_FAILURE_MS
 
 _JOBS_PER_QUERY: Final = 3_000
@@ -53,7 +54,11 @@ def _sources(
     if not numbers:
         return sources
     finish_times: defaultdict[tuple[int, str, str, bool], list[int]] = defaultdict(list)
-    for queue_id, scheduler, template, is_direct, at_ms in db.run_each("failure_sources", numbers):
+    rows = db.run_each("failure_sources", numbers)
+    handled = handled_failures.find(db, [number for number, level, *_ in rows if level > 1])
+    for number, _, queue_id, scheduler, template, is_direct, at_ms in rows:
+        if number in handled:
+            continue
         finish_times[queue_id, scheduler or "", template or "", bool(is_direct)].append(at_ms)
     for (queue_id, scheduler, template, is_direct), times in finish_times.items():
         source = FailureSource(scheduler, template, is_direct, min(times), max(times))

@@ -22,6 +22,7 @@ _SETTLING_PERIODS: Final = {
     Kind.OVERDUE: 0,
     Kind.REPAIR_STOPPED: 0,
     Kind.OLD_APPROVAL: 0,
+    Kind.AWAITING_SLOT: 0,
     Kind.FAILURES_DELETED: 0,
     Kind.WRITES_LOST: 0,
     Kind.MAINTENANCE: 3,
@@ -29,6 +30,8 @@ _SETTLING_PERIODS: Final = {
     Kind.GROUP_WAITING: 3,
 }
 """How many settling periods a problem must last to be reported. Any other kind needs one."""
+_FAILURES: Final = (Kind.FAILED_JOBS, Kind.RUN_FAILED)
+_FAILURE_WAIT_FACTOR: Final = 3
 _STOPS_EVERYTHING: Final = (Kind.UNREACHABLE, Kind.RESTORE_HELD, Kind.MAINTENANCE)
 
 
@@ -149,7 +152,7 @@ class Ledger:
         )
         if has_only_updates and self._recent_notices(now_ms):
             return []
-        return list(reports.values()) if self._has_waited(now_ms) else []
+        return list(reports.values()) if self._has_waited(reports, now_ms) else []
 
     def record(self, reports: Iterable[Report], now_ms: int) -> None:
         """Record that the receiver has accepted these entries."""
@@ -178,14 +181,21 @@ class Ledger:
     def _recent_notices(self, now_ms: int) -> list[int]:
         return [at_ms for at_ms in self._notice_times_ms if 0 <= now_ms - at_ms < HOUR_MS]
 
-    def _has_waited(self, now_ms: int) -> bool:
+    def _has_waited(self, keys: Iterable[_Key], now_ms: int) -> bool:
         """Return whether the next notice may be sent.
 
-        Each notice of the last hour adds a settling period to the wait. An outage that reaches one
-        queue after another therefore causes a few notices, and not one per queue.
+        Each notice of the last hour adds a settling period to the wait. While failures last, each
+        multiplies the wait for news that is only about them. An hour's outage that reaches one
+        queue after another therefore begins with three notices, and not with one per queue.
         """
         recent = self._recent_notices(now_ms)
-        return not recent or now_ms - recent[-1] >= len(recent) * self._settle_ms
+        if not recent:
+            return True
+        periods = len(recent)
+        is_failing = any(_key_of(problem).topic in _FAILURES for problem in self._problems)
+        if is_failing and all(key.topic in _FAILURES for key in keys):
+            periods = _FAILURE_WAIT_FACTOR ** len(recent)
+        return now_ms - recent[-1] >= periods * self._settle_ms
 
     def _report(self, key: _Key, problem: Problem, now_ms: int) -> Report | None:
         seen_since_ms = self._seen_since_ms[key, problem.kind]

@@ -48,6 +48,7 @@ class Kind(StrEnum):
     REPAIR_STOPPED = "RepairStopped"
     TICKS_UNDONE = "TicksUndone"
     OLD_APPROVAL = "OldApproval"
+    AWAITING_SLOT = "AwaitingSlot"
     DEAD_LETTERS_DELAYED = "DeadLettersDelayed"
     FAILURES_DELETED = "FailuresDeleted"
     WRITES_LOST = "WritesLost"
@@ -77,6 +78,7 @@ class Problem(msgspec.Struct, frozen=True):
         latest_at_ms: For failed jobs, the time of the latest failure that a notice should report.
         job_id: The job that is stuck, if the problem is about one.
         follows_pause: Whether a deliberate pause explains the problem.
+        may_be_starting: Whether a worker or a pod that is still starting would explain it.
         is_covered: Whether the notice of another problem or resource reports the same cause.
     """
 
@@ -90,6 +92,7 @@ class Problem(msgspec.Struct, frozen=True):
     latest_at_ms: int = 0
     job_id: str = ""
     follows_pause: bool = False
+    may_be_starting: bool = False
     is_covered: bool = False
 
     @property

@@ -19,6 +19,7 @@ type FailureFilter = Callable[[RecentFailures.Source], bool]
 
 _ACTIVITY_WINDOW_MS: Final = 5 * 60_000
 """The period that `Queue.recent` covers."""
+_LONG_SLOT_WAIT_MS: Final = 24 * 3_600_000
 
 
 def is_scheduled(source: RecentFailures.Source) -> bool:
@@ -45,11 +46,13 @@ def of_queue(
     elif "no_worker" in conditions:
         yield _no_worker(queue, now_ms)
     if "blocked" in conditions:
-        yield _blocked_job(queue)
+        yield _blocked_job(queue, now_ms)
     if "backlog" in conditions:
         yield _backlog(queue, now_ms, conditions)
     if "group_held" in conditions:
         yield _waiting_group(queue, now_ms)
+    if queue.slot_wait.job_id and now_ms - queue.slot_wait.since_at_ms >= _LONG_SLOT_WAIT_MS:
+        yield _slot_wait(queue, now_ms)
     if "paused" in conditions:
         yield _pause(queue)
 
@@ -126,6 +129,7 @@ def _no_worker(queue: Queue, now_ms: int) -> Problem:
         "Check the queue's name, or start a worker with `anvilmq worker run`. "
         "The waiting jobs then run.",
         since_ms=now_ms - queue.oldest_waiting_age_ms,
+        may_be_starting=queue.oldest_waiting_age_ms < health.SLOW_WAIT_MS,
     )
 
 
@@ -141,7 +145,7 @@ def _dead_letters(queue: Queue, now_ms: int) -> Problem:
     )
 
 
-def _blocked_job(queue: Queue) -> Problem:
+def _blocked_job(queue: Queue, now_ms: int) -> Problem:
     blocked = queue.blocked
     job_id = blocked.job_id
     if blocked.reason == "Held":
@@ -168,8 +172,16 @@ def _blocked_job(queue: Queue) -> Problem:
             f"Fix the cause that `anvilmq job why {job_id}` shows, and the job continues. "
             f"`anvilmq job cancel {job_id}` leaves it undone."
         )
+    is_new = now_ms - blocked.since_at_ms < health.SLOW_WAIT_MS
     return _problem(
-        kind, queue, summary, sentence(cause), remedy, since_ms=blocked.since_at_ms, job_id=job_id
+        kind,
+        queue,
+        summary,
+        sentence(cause),
+        remedy,
+        since_ms=blocked.since_at_ms,
+        job_id=job_id,
+        may_be_starting=kind is Kind.JOB_BLOCKED and is_new,
     )
 
 
@@ -202,6 +214,21 @@ def _waiting_group(queue: Queue, now_ms: int) -> Problem:
         "and lets the group continue.",
         since_ms=now_ms - wait.age_ms,
         is_covered=holder == queue.blocked.job_id,
+    )
+
+
+def _slot_wait(queue: Queue, now_ms: int) -> Problem:
+    wait = queue.slot_wait
+    return _problem(
+        Kind.AWAITING_SLOT,
+        queue,
+        "has a run that has waited a day or more for a concurrency slot",
+        f"Run {wait.job_id} has waited for {time_text.age(wait.since_at_ms, now_ms)}.",
+        f"Run `anvilmq job why {wait.job_id}` to find the run that holds the slot. Let that run "
+        "finish, cancel it to leave its work undone, or raise the template's concurrency limit.",
+        since_ms=wait.since_at_ms,
+        job_id=wait.job_id,
+        follows_pause=queue.config.paused,
     )
 
 

@@ -107,7 +107,9 @@ def _blocked_run(scheduler: Scheduler) -> Problem:
         cause,
         f"{remedy} {health.old_queue_advice(scheduler)}",
         since_ms=results.blocked.since_at_ms,
-        is_covered=True,  # The run's queue has the same problem.
+        # The run's queue has the same problem, and knows how long it has lasted.
+        may_be_starting=True,
+        is_covered=True,
     )
 
 

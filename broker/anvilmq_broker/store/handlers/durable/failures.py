@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import subtrees
-from anvilmq_broker.store.rows import checkpoint_rows
+from anvilmq_broker.store.rows import checkpoint_rows, handled_failures
 from anvilmq_broker.store.transaction import Transaction
 
 _FAILURES: Final = (Kind.STEP_FAILURE, Kind.CALL)
@@ -112,14 +112,7 @@ def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[
     has already continued without that call's result, so a retry must not run the call again.
     """
     durable_numbers = [node.number for node in nodes if node.durable]
-    stored = checkpoint_rows.load(tx.db, durable_numbers, steps=False)
-    handled: set[int] = set()
-    for handler_checkpoints in stored.values():
-        for checkpoint in handler_checkpoints:
-            # A failure that did not end the handler's own job was caught.
-            was_caught = checkpoint.status is Status.FAILED and not checkpoint.details.ended_job
-            if was_caught and checkpoint.child:  # Only the checkpoint of a call has a child.
-                handled.add(checkpoint.child.number)
+    handled = handled_failures.caught_calls(tx.db, durable_numbers)
     handled_calls = [job for job in jobs if job.number in handled]
     for call in handled_calls:
         if call.flow:
