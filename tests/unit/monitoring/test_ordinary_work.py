@@ -47,3 +47,10 @@ async def test_run_that_waits_for_a_slot_is_reported_after_a_day(shop):
     assert shop.chat.changes() == []
     await shop.wait(60, step=60)
     assert [reason for _, reason in shop.chat.changes()] == ["AwaitingSlot"]
+
+
+async def test_failure_that_retention_deletes_at_once_is_reported_by_its_dead_letter(shop):
+    await cases.configure(shop, dead_letter_queue="dead")
+    await shop.add_failed("mail", policy={"retain_failed_ms": 0})
+    await shop.wait(10)
+    assert ("dead", "DeadLetters") in shop.chat.changes()

@@ -97,6 +97,9 @@ async def test_bulk_retry_skips_a_call_whose_failure_was_caught(api, has_complet
         )
     await api.call("RetryJobs", **FAILED)
     assert await api.work() == []
+    page = await api.call("ListQueues", include_failures=True)
+    (queue,) = [queue for queue in page.queues if queue.counts.failed]
+    assert not queue.recent_failures.sources
 
 
 async def test_explanations_of_a_nested_template_name_its_own_steps(api):
