@@ -102,3 +102,12 @@ async def test_failures_in_other_queues_do_not_hold_back_a_missing_worker_for_lo
     await shop.add("mail")
     await shop.wait(6)
     assert shop.chat.changes()[-1] == ("mail", "NoWorker")
+
+
+async def test_notices_about_other_problems_do_not_hold_back_a_first_failure_for_long(shop):
+    for queue in ("mail", "exports"):
+        await shop.add(queue)
+        await shop.wait(12)
+    await shop.add_failed("payouts")
+    await shop.wait(6)
+    assert shop.chat.changes()[-1] == ("payouts", "FailedJobs")

@@ -93,6 +93,7 @@ class Ledger:
         self._ended: dict[_Key, Record] = {}
         """The records that were reported in the last hour, and have ended since."""
         self._notice_times_ms: list[int] = []
+        self._failure_notice_times_ms: list[int] = []
 
     @property
     def records(self) -> tuple[Record, ...]:
@@ -154,8 +155,11 @@ class Ledger:
             return []
         return list(reports.values()) if self._has_waited(reports, now_ms) else []
 
-    def record(self, reports: Iterable[Report], now_ms: int) -> None:
+    def record(self, reports: Sequence[Report], now_ms: int) -> None:
         """Record that the receiver has accepted these entries."""
+        if any(_key_of(report).topic in _FAILURES for report in reports):
+            earlier = _in_last_hour(self._failure_notice_times_ms, now_ms)
+            self._failure_notice_times_ms = [*earlier, now_ms]
         self._ended = {
             key: record
             for key, record in self._ended.items()
@@ -179,22 +183,24 @@ class Ledger:
         self._notice_times_ms = [*self._recent_notices(now_ms), now_ms]
 
     def _recent_notices(self, now_ms: int) -> list[int]:
-        return [at_ms for at_ms in self._notice_times_ms if 0 <= now_ms - at_ms < HOUR_MS]
+        return _in_last_hour(self._notice_times_ms, now_ms)
 
     def _has_waited(self, keys: Iterable[_Key], now_ms: int) -> bool:
         """Return whether the next notice may be sent.
 
         Each notice of the last hour adds a settling period to the wait. While failures last, each
-        multiplies the wait for news that is only about them. An hour's outage that reaches one
-        queue after another therefore begins with three notices, and not with one per queue.
+        notice about them multiplies the wait for news that is only about them. An hour's outage
+        that reaches one queue after another therefore begins with three notices, and not with one
+        per queue.
         """
         recent = self._recent_notices(now_ms)
-        if not recent:
-            return True
-        periods = len(recent)
+        if recent and now_ms - recent[-1] < len(recent) * self._settle_ms:
+            return False
+        recent = _in_last_hour(self._failure_notice_times_ms, now_ms)
         is_failing = any(_key_of(problem).topic in _FAILURES for problem in self._problems)
-        if is_failing and all(key.topic in _FAILURES for key in keys):
-            periods = _FAILURE_WAIT_FACTOR ** len(recent)
+        if not (recent and is_failing and all(key.topic in _FAILURES for key in keys)):
+            return True
+        periods: int = _FAILURE_WAIT_FACTOR ** len(recent)
         return now_ms - recent[-1] >= periods * self._settle_ms
 
     def _report(self, key: _Key, problem: Problem, now_ms: int) -> Report | None:
@@ -216,6 +222,10 @@ class Ledger:
             return None
         at_ms = problem.since_ms or seen_since_ms
         return Report(key.subject_type, key.name, str(problem.kind), at_ms, problem, not is_news)
+
+
+def _in_last_hour(times_ms: Iterable[int], now_ms: int) -> list[int]:
+    return [at_ms for at_ms in times_ms if 0 <= now_ms - at_ms < HOUR_MS]
 
 
 def _has_new_failures(problem: Problem, seen_since_ms: int, record: Record) -> bool:
