@@ -35,6 +35,11 @@ async def test_page_links_to_the_awaited_tick(site):
     assert "Mark as done…" in text_of(page)
 
 
+async def test_tick_that_waits_for_a_missing_scheduler_can_be_marked_as_done(site):
+    await site.schedule("sales", "new-reports", "0 2 * * *", after=[{"scheduler": "absent"}])
+    assert "Mark as done…" in await site.read("/scheduler?name=sales")
+
+
 async def test_pages_show_both_directions(site):
     assert "Runs after fetch" in await site.read("/scheduler?name=sales")
     assert "Needed by sales" in await site.read("/scheduler?name=fetch")

@@ -895,6 +895,19 @@ async def test_idle_broker_is_read_once_in_five_minutes(team):
     assert await minutes_of(team, 5) == [("payouts", "FailedJobs")]
 
 
+async def test_overdue_notice_keeps_the_punctuation_of_its_advice(team):
+    await Shop(team.admin).schedule("import", "imports", "* * * * *")
+    waits = {"schedule": "0 2 * * *", "after": [{"scheduler": "import"}], "overdueAfterSeconds": 60}
+    await team.harness.apply("JobScheduler", make_scheduler(**waits))
+    tick_at_ms = (await team.harness.scheduler("nightly")).next_tick_at_ms
+    team.harness.clock.advance(tick_at_ms - team.harness.clock.wall_ms())
+    await team.check_health()
+    team.harness.clock.advance(2 * MINUTE_MS)
+    await team.check_health()
+    assert ("nightly", "Overdue") in await team.after(0)
+    assert " ticks of import; use require: Latest." in team.requests[-1].body["text"]
+
+
 async def test_overdue_notice_names_the_awaited_tick(team):
     await Shop(team.admin).schedule("import", "imports", "0 6 * * *")
     waits = {"schedule": "0 2 * * *", "after": [{"scheduler": "import"}], "overdueAfterSeconds": 60}

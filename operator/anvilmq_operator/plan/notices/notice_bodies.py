@@ -16,7 +16,7 @@ import msgspec
 from anvilmq.monitoring.notices import bodies
 from anvilmq.monitoring.notices.bodies import MAX_LISTED, MAX_TEXT, TEST, Format, Item
 from anvilmq.monitoring.notices.ledger import Report
-from anvilmq.monitoring.problems.model import harmless
+from anvilmq.monitoring.problems.model import harmless_prose
 from anvilmq.tooling import flow_steps
 from anvilmq_operator import commands, conditions, model
 from anvilmq_operator.plan.notices.notices import Change, Topic
@@ -202,7 +202,7 @@ def _line(notice: Notice, change: Change, format: Format) -> str:
         # The operator wrote this message. It names the change, and says if the upgrade has stopped.
         sentences.append(f"{change.message[:1].upper()}{change.message[1:]}.")
     if change.reason == Reason.OVERDUE and change.subject.awaited_input:
-        sentences.append(f"It waits for {harmless(change.subject.awaited_input)}.")
+        sentences.append(f"It waits for {harmless_prose(change.subject.awaited_input)}.")
     if change.run_id:
         sentences.append(_run_sentence(change, notice.runs.get(change.run_id, Run())))
     url = _url(notice, change)

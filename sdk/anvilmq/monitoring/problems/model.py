@@ -10,7 +10,7 @@ import msgspec
 
 from anvilmq.tooling import time_text
 
-_UNSAFE_CHARACTER: Final = re.compile(r"[^\w .,:+'()-]")
+_UNSAFE_CHARACTER: Final = re.compile(r"[^\w .,:;+'()-]")
 _MAX_SAFE_LENGTH: Final = 255
 
 
@@ -123,6 +123,11 @@ class Problem(msgspec.Struct, frozen=True):
 def harmless(text: str) -> str:
     """Replace each character with which a chat could mention someone, or format a link."""
     return _UNSAFE_CHARACTER.sub("?", text[:_MAX_SAFE_LENGTH])
+
+
+def harmless_prose(text: str) -> str:
+    """Make a message of the broker harmless, and drop the backticks that mark its code."""
+    return harmless(text.replace("`", ""))
 
 
 def counted(count: int, noun: str) -> str:

@@ -13,7 +13,7 @@ from anvilmq.monitoring.problems.model import (
     Problem,
     SubjectType,
     counted,
-    harmless,
+    harmless_prose,
     sentence,
 )
 from anvilmq.tooling import health, job_reasons, repairing, time_text, undone_ticks
@@ -138,7 +138,7 @@ def _overdue(scheduler: Scheduler, **details: Any) -> Problem:
     summary = "is overdue"
     cause = f"A run should have succeeded by {time_text.iso(results.overdue_at_ms)}."
     if results.awaited_input:
-        summary += f", because it waits for {harmless(results.awaited_input)}"
+        summary += f", because it waits for {harmless_prose(results.awaited_input)}"
         remedy = _input_remedy(scheduler)
     elif results.repair.state == REPAIR_STATE_RUNNING:
         summary += " during a repair"

@@ -93,6 +93,29 @@ def test_plan_says_that_a_skipped_tick_lacks_its_input(shell, failed_night):
     assert f"it cannot start yet, because it needs {FAILED}" in result.out
 
 
+def test_plan_names_the_input_of_a_waiting_tick(shell, failed_night):
+    result = shell.run("schedule repair sales --from 2030-03-19 --dry-run")
+    assert f"none (it is waiting for {FAILED}; repair it or mark it as done)" in result.out
+
+
+def test_marking_lists_a_waiting_tick_as_unfinished(shell, failed_night):
+    result = shell.run("schedule mark-done sales --from 2030-03-19 --to 2030-03-20 --yes")
+    assert result.lines[1].split()[:2] == ["2030-03-19T02:00:00+00:00", "unfinished"]
+
+
+def test_doctor_keeps_the_punctuation_of_the_advice(shell, broker, failed_night):
+    live_a_night(broker)
+    assert f"waits for {FAILED}; repair it or mark it as done." in shell.run("doctor").out
+
+
+def test_forced_backfill_takes_the_place_of_the_waiting_tick(shell, broker, failed_night):
+    broker.before("WaitJob", lambda: work(broker))
+    shell.run("schedule backfill sales --from 2030-03-19 --yes --force")
+    shell.run("schedule repair import --from 2030-03-19 --yes")
+    broker.advance(1)
+    assert work(broker) == ["import 19", "stock 19", "publish 19"]
+
+
 def test_get_list_and_history_name_the_wait(shell, failed_night):
     lines = shell.run("schedule get sales").lines
     assert "After: import" in lines
