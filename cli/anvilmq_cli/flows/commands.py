@@ -201,7 +201,7 @@ async def run(
 ) -> int:
     """Start a flow from a template and print its ID.
 
-    On a terminal, the command asks first if the run may repeat the work of a scheduler's tick.
+    On a terminal, the command asks first if the run may repeat a tick or another run of its date.
 
     \b
     anvilmq flow run import-catalogue -p bucket=s3://drop -p day=2026-11-30 -p parts=8 --wait

@@ -140,14 +140,21 @@ async def reset(cli: Cli, queue: QueueName, *, yes: Yes = False) -> None:
     This removes all limits, and finished jobs become subject to the default retention. A pause from
     `queue pause` stays in effect.
     """
+    from anvilmq_cli.calls import consent
+
     async with cli.admin() as admin:
-        counts = (await _fetch(admin, queue)).counts
-        finished = counts.completed + counts.failed + counts.cancelled
-        question = (
-            f"Reset queue {queue} and apply the default retention to its {finished} finished jobs?"
-        )
-        if not yes and not cli.terminal.confirm(question):
-            raise exits.CommandExit(exits.FAILED, "nothing was changed")
+        shown = await _fetch(admin, queue)
+        while not yes:
+            finished = shown.counts.completed + shown.counts.failed + shown.counts.cancelled
+            question = f"Reset queue {queue} and apply the default retention to its {finished} finished jobs?"
+            if not cli.terminal.confirm(question):
+                raise exits.CommandExit(exits.FAILED, "nothing was changed")
+            current = await _fetch(admin, queue)
+            if current.config == shown.config:
+                break
+            cli.terminal.note(consent.CHANGED)
+            cli.terminal.note(f"see its new settings with `anvilmq queue get {queue}`")
+            shown = current
         await admin.reset_queue(pb.queue.ResetQueueRequest(queue=queue))
         await _report(cli, admin, queue, f"reset {queue}")
 

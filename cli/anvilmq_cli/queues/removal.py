@@ -96,11 +96,12 @@ async def obliterate(
 
     This deletes its jobs and their descendants, receipts, deduplication IDs, groups and settings.
     Schedules are kept, and adding a job creates the queue again. The command asks you to type the
-    queue's name.
+    queue's name, and asks once more if the number of jobs has grown meanwhile.
 
     If the command is interrupted, the queue stays paused until you run it again or resume the
     queue.
     """
+    from anvilmq_cli.calls import consent
     from anvilmq_cli.calls.bulk_actions import Report, count_matches, count_text
 
     if confirm not in (None, queue):
@@ -109,20 +110,30 @@ async def obliterate(
     report = Report(cli, "obliterate", {"removed": "removed"})
     async with cli.admin() as admin:
         count = await count_matches(cli, admin, request)
-        contents = f"queue {queue} and its {count_text(count)}"
         if dry_run:
-            cli.terminal.note(f"{contents} would be removed")
+            cli.terminal.note(f"queue {queue} and its {count_text(count)} would be removed")
             return exits.SUCCESS
         if not confirm:
-            if cli.terminal.stdin.isatty():
-                cli.terminal.note("jobs that are added before you answer are removed too")
-            confirm = cli.terminal.ask(
-                f"Remove {contents}?", "Type its name:", f"--confirm {queue}"
-            )
-        if confirm != queue:
-            raise exits.CommandExit(exits.FAILED, "nothing was removed")
+            _ask_for_name(cli, queue, count)
+            shown_count = count
+            count = await count_matches(cli, admin, request)
+            if count > shown_count:
+                # A busy queue grows during every question, so the second answer is final.
+                cli.terminal.note(consent.CHANGED)
+                _ask_for_name(cli, queue, count)
         await report.run(admin, request, count)
     return report.finish()
+
+
+def _ask_for_name(cli: Cli, queue: str, count: int) -> None:
+    """Raise CommandExit unless the user types the queue's name."""
+    from anvilmq_cli.calls.bulk_actions import count_text
+
+    if cli.terminal.stdin.isatty():
+        cli.terminal.note("jobs that are added before you answer are removed too")
+    question = f"Remove queue {queue} and its {count_text(count)}?"
+    if cli.terminal.ask(question, "Type its name:", f"--confirm {queue}") != queue:
+        raise exits.CommandExit(exits.FAILED, "nothing was removed")
 
 
 async def _remove(cli: Cli, request: Request, *, ask: bool, dry_run: bool) -> int:

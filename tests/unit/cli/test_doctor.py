@@ -29,7 +29,7 @@ from tests.support.certificates import self_signed
 from tests.support.rules import rule
 from tests.support.trees import flat, node
 from tests.unit.cli.broker import NOW_MS, Broker
-from tests.unit.cli.shell import Shell
+from tests.unit.cli.shell import Shell, Stream
 
 OWNER = {"kind": "JobScheduler", "namespace": "shop", "name": "billing", "uid": "u1"}
 
@@ -427,6 +427,24 @@ def test_only_a_terminal_is_asked_before_a_run_without_a_record(held):
     assert is_held(held)
     assert Shell(held).run("admin resume").code == 0
     assert not is_held(held)
+
+
+@pytest.mark.parametrize(("second_answer", "stays_held"), [("n", True), ("y", False)])
+def test_resume_asks_once_more_about_a_run_that_arrives_during_the_question(
+    held, monkeypatch, second_answer, stays_held
+):
+    answers = ["y", second_answer]
+    arrivals = []
+
+    def add_and_answer(_stream):
+        arrivals.append(held.call("RunFlowTemplate", template="migrate").flow_id)
+        return answers.pop(0)
+
+    start_flow(held)
+    monkeypatch.setattr(Stream, "readline", add_and_answer)
+    result = Shell(held).run("admin resume", tty=True)
+    assert arrivals[0] in result.err.partition("this has changed since the question")[2]
+    assert is_held(held) == stays_held
 
 
 @rule("8.9")

@@ -173,3 +173,99 @@ def test_program_starts_a_run_for_a_done_day_without_a_question(
     complete_with_a_backfill(broker, failed_run)
     assert shell.run(command, tty=tty).code == 0
     assert len(ids_in(broker, "WAITING")) == 1
+
+
+@pytest.fixture
+def export(broker):
+    """Store a template that has no scheduler."""
+    root = {"graph": {"steps": [{"name": "send", "job": JOB}]}}
+    parameters = [{"name": "region", "default_json": '"eu"'}]
+    template = {"name": "export", "root": root, "parameters": parameters}
+    broker.call("UpsertFlowTemplate", template=template)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("--at 2030-03-10", "--at 2030-03-10"),
+        ("--at 2030-03-10", "--at 2030-03-10 -p region=eu"),
+        ("--at 2030-03-10 --time-zone Pacific/Auckland", "--at 2030-03-10"),
+        ("--at 2030-03-10T09:00", "--at 2030-03-10T09:00"),
+        ("--at 2030-03-10T09:00", "--at 2030-03-10"),
+        ("", "--at 2030-03-17"),
+        ("--at 2030-03-17", ""),
+    ],
+)
+def test_template_without_a_scheduler_asks_about_a_done_date(shell, broker, export, first, second):
+    (flow_id,) = shell.run(f"flow run export {first}").lines
+    broker.complete(broker.claim())
+    result = shell.run(f"flow run export {second}", stdin="n\n", tty=True)
+    assert f"Run {flow_id} of export already has the date" in result.err
+    assert ids_in(broker, "WAITING") == []
+    assert shell.run(f"flow run export {second}", stdin="y\n", tty=True).code == 0
+    assert shell.run(f"flow run export {second}").err == ""
+    assert len(ids_in(broker, "WAITING")) == 2
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("--at 2030-03-10", "--at 2030-03-11"),
+        ("--at 2030-03-10", "--at 2030-03-10 -p region=us"),
+        ("--at 2030-03-10T09:00", "--at 2030-03-10T10:00"),
+        ("", ""),
+    ],
+)
+def test_template_runs_other_work_without_a_question(shell, broker, export, first, second):
+    shell.run(f"flow run export {first}")
+    assert shell.run(f"flow run export {second}", tty=True).code == 0
+    assert len(ids_in(broker, "WAITING")) == 2
+
+
+def test_template_runs_a_failed_date_again_without_a_question(shell, broker, export):
+    shell.run("flow run export --at 2030-03-10")
+    broker.fail(broker.claim())
+    assert shell.run("flow run export --at 2030-03-10", tty=True).code == 0
+
+
+def test_template_asks_again_if_a_colleague_repeats_the_date_first(answer, shell, broker, export):
+    shell.run("flow run export --at 2030-03-10")
+    midnight_ms = 1_899_331_200_000
+    result = answer(
+        "flow run export --at 2030-03-10",
+        lambda: broker.call("RunFlowTemplate", template="export", run_time_ms=midnight_ms),
+    )
+    assert CHANGED in result.err
+    assert len(ids_in(broker, "WAITING")) == 2
+
+
+def test_obliterate_asks_again_if_the_queue_has_grown(answer, broker):
+    broker.add()
+    result = answer("queue obliterate mail", broker.add, "mail\nno\n")
+    assert "Remove queue mail and its 2 jobs?" in result.err.partition(CHANGED)[2]
+    assert len(ids_in(broker, "WAITING")) == 2
+
+
+def test_busy_queue_is_obliterated_after_the_second_answer(shell, broker, monkeypatch):
+    def add_and_answer(_stream):
+        broker.add()
+        return "mail\n"
+
+    broker.add()
+    monkeypatch.setattr(Stream, "readline", add_and_answer)
+    assert shell.run("queue obliterate mail", tty=True).lines == ["3 removed"]
+
+
+def test_reset_asks_again_if_a_setting_has_changed(answer, broker):
+    broker.add()
+    result = answer(
+        "queue reset mail",
+        lambda: broker.call("UpdateQueue", queue="mail", config={"max_active": 1}),
+    )
+    assert CHANGED in result.err
+    assert broker.call("GetQueue", queue="mail").queue.config.max_active == 1
+
+
+def test_reset_does_not_ask_again_about_a_new_job(answer, broker):
+    broker.add()
+    assert answer("queue reset mail", broker.add).code == 0

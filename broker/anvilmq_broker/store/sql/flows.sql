@@ -173,6 +173,16 @@ SELECT f.root_id, j.queue_id, j.state, DUE_AT, f.template, j.created_ms
 FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
 WHERE f.template = :template AND f.template IS NOT NULL AND f.root_id < :before ORDER BY f.root_id DESC LIMIT :page;
 
+-- name: template_runs_for_times
+-- Among a template's newest runs, list those for a range of times that have not failed or been cancelled.
+-- params: template text, page small, from_ms int, to_ms int
+SELECT checked.root_id, j.created_ms, j.queue_id, checked.run_time_ms, coalesce(checked.time_zone, '') FROM (
+    SELECT root_id, run_time_ms, time_zone FROM flows
+    WHERE template = :template AND template IS NOT NULL ORDER BY root_id DESC LIMIT :page
+) AS checked CROSS JOIN jobs AS j ON j.id = checked.root_id
+WHERE checked.run_time_ms >= :from_ms AND checked.run_time_ms <= :to_ms
+AND j.state + 0 <= COMPLETED AND j.scheduler IS NULL;
+
 -- name: flow_run_time
 -- Get the time that a flow is for, or NULL if it has none of its own.
 -- params: root_id int

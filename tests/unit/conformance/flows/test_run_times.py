@@ -98,3 +98,14 @@ async def test_invalid_time_starts_nothing(api, fields, message):
     with pytest.raises(Failure, match=message):
         await api.call("RunFlowTemplate", template="outer", **fields)
     assert await api.stored() == []
+
+
+@rule("6.18")
+async def test_dry_run_names_an_earlier_direct_run_of_its_date(api):
+    run = await api.call("RunFlowTemplate", template="leaf", **IN_TOKYO)
+    await work(api)
+    await api.restart()
+    preview = await api.call("RunFlowTemplate", template="leaf", dry_run=True, **IN_TOKYO)
+    assert preview.warnings == [
+        f"Run {run.flow_id} of leaf already has the date 2019-12-25 and these parameters."
+    ]

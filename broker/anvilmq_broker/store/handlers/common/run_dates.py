@@ -2,24 +2,32 @@
 
 The date comes from the run's stated time, and never from its data or parameters. A backfill, a
 retry and an unchanged Run again name their tick. The other runs are matched to one here, and all of
-them get their warnings from `tick_findings`.
+them get their warnings from `tick_findings`. A template need not have a scheduler, so its direct
+runs are also compared with each other.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from anvilmq_broker.domain.flows.template import Template
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.templates import RunTemplate
 from anvilmq_broker.domain.messages.tick_history import ManualKind, Outcome
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules import localtime, schedule, tick_records
 from anvilmq_broker.domain.schedules.facts import format_id
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
-from anvilmq_broker.store.handlers.common import repeat_warnings
+from anvilmq_broker.store.handlers.common import repeat_warnings, repeated_ticks
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.transaction import Transaction
 
 _MAX_SCHEDULERS: Final = 20
+_MAX_RECENT_RUNS: Final = 1_000
+_SAME_DATE_MS: Final = 3 * tick_records.DAY_MS
+"""An upper bound on the distance between two times that have one date in different zones."""
 _LAST_DAY: Final = schedule.LAST_MS // tick_records.DAY_MS - 1
 _DOES_WORK: Final = (Outcome.UNFINISHED, Outcome.COMPLETED)
 
@@ -43,6 +51,47 @@ def of_template_run(tx: Transaction, command: RunTemplate, at_ms: int) -> tuple[
         if record is not None:
             warnings += repeat_warnings.of_new_run(history, record, tx.now_ms)
     return tuple(warnings)
+
+
+def of_earlier_direct_run(
+    tx: Transaction, command: RunTemplate, template: Template, at_ms: int
+) -> tuple[str, ...]:
+    """Warn if a completed or unfinished direct run has the same time and parameters."""
+    zone = command.time_zone or localtime.DEFAULT_ZONE
+    runs = tx.db.run(
+        "template_runs_for_times",
+        command.name,
+        _MAX_RECENT_RUNS,
+        at_ms - _SAME_DATE_MS,
+        at_ms + _SAME_DATE_MS,
+    )
+    # The newest run is named, so that one which starts during the question causes a new warning.
+    for number, created_ms, queue_id, earlier_ms, earlier_zone in sorted(runs, reverse=True):
+        if not command.run_time_ms and earlier_ms == created_ms:
+            continue  # Neither run states a time.
+        if not _is_same_time(at_ms, zone, earlier_ms, earlier_zone or zone):
+            continue
+        if not queue_scope.allowed(tx.queue_name(queue_id), command.allowed):
+            continue
+        (row,) = tx.db.run("flow_source", number)
+        if repeated_ticks.has_same_parameters(RunSource(*row), command, template):
+            run_id = format_id(JobRef(number, created_ms))
+            date = date_at(earlier_ms, earlier_zone or zone)
+            return (
+                f"Run {run_id} of {command.name} already has the date {date} and these parameters.",
+            )
+    return ()
+
+
+def _is_same_time(first_ms: int, first_zone: str, second_ms: int, second_zone: str) -> bool:
+    """Compare the times of two runs. The start of a day stands for that whole date."""
+    if first_ms == second_ms:
+        return True
+    day = _day_at(first_ms, first_zone)
+    if day != _day_at(second_ms, second_zone):
+        return False
+    is_first_a_date = first_ms == tick_records.start_of(day, first_zone)
+    return is_first_a_date or second_ms == tick_records.start_of(day, second_zone)
 
 
 def of_coming_tick(history: History, now_ms: int) -> list[str]:
