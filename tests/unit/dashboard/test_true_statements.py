@@ -242,7 +242,7 @@ async def test_bulk_action_says_if_its_jobs_are_too_many_to_list(site, monkeypat
     await site.add("mail", count=3)
     await site.add("mail", "due-later", delay_ms=1_000)
     prompt = await post(site, "/bulk/job/delete?state=waiting")
-    assert "These are too many to list" in text_of(prompt)
+    assert "These jobs could not be listed" in text_of(prompt)
     await site.engine.advance(2_000)
     await site.add("mail", "added-later")
     await confirm(site, prompt)
