@@ -15,5 +15,14 @@ patches:
       name: any
       annotations:
         argocd.argoproj.io/sync-options: Prune=false
+- target:
+    kind: ConfigMap|Secret
+    annotationSelector: internal.config.kubernetes.io/needsHashSuffix=enabled
+  patch: |
+    apiVersion: v1
+    kind: ConfigMap
+    metadata:
+      name: any
+      annotations:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
         kustomize.toolkit.fluxcd.io/prune: disabled

@@ -96,10 +96,18 @@ def test_only_generated_objects_are_kept_from_pruning(tmp_path, is_generated_in_
     (tmp_path / "base/kustomization.yaml").write_text(yaml.safe_dump(base))
     (tmp_path / "kustomization.yaml").write_text(yaml.safe_dump(overlay))
     options = {}
+    ignored = set()
+    kept_by_flux = set()
     for item in yaml.safe_load_all(run("kubectl", "kustomize", tmp_path)):
         name, _, _ = item["metadata"]["name"].partition("-")
         annotations = item["metadata"].get("annotations", {})
         options[item["kind"], name] = annotations.get("argocd.argoproj.io/sync-options")
+        if annotations.get("argocd.argoproj.io/compare-options") == "IgnoreExtraneous":
+            ignored.add(name)
+        if annotations.get("kustomize.toolkit.fluxcd.io/prune") == "disabled":
+            kept_by_flux.add(name)
+    assert ignored == {"env", "large", "login"}
+    assert kept_by_flux == {"env", "large", "login"}
     assert options == {
         ("ConfigMap", "env"): "Prune=false",
         ("ConfigMap", "large"): "Replace=true",
