@@ -57,7 +57,7 @@ anvilmq job get ID -o json --decode | jq .decodedResult
 Unquoted YAML values are read as kubectl reads them: `17:30` and `2030-01-31` are strings, `1e-3` is a number, and `yes`
 and `off` are booleans. The exception is that `y` and `n` stay strings. In a Kubernetes manifest, the CLI warns you to quote
 them, because kubectl reads them as booleans.
-Put a merge key (`<<`) at the top of its mapping. It is an error below a key that it also sets, because kubectl would override that key.
+Put a merge key (`<<`) at the top of its mapping. It is an error below a key that it sets to another value, because kubectl would override that key.
 An integer beyond 64 bits keeps all of its digits, whereas kubectl rounds it.
 Inside `[]` or `{}`, quote any text that contains a question mark or ends with a colon.
 An empty optional field is treated as unset, except for `data` and `default`, where it means JSON null.

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -12,15 +10,12 @@ from anvilmq.tooling import yaml_text
 from anvilmq_cli import exits
 from anvilmq_cli.cronjobs import cronjob_files, importing
 from anvilmq_cli.cronjobs.conversion import Conversion, Manifest, Options, Unsupported
-from anvilmq_cli.input import documents, files
+from anvilmq_cli.input import files
 
 if TYPE_CHECKING:
     from anvilmq_cli.output.terminal import Terminal
 
 CONVERT: Final = "anvilmq.io/convert"
-_DOCUMENT_START: Final = re.compile(r"^(?=---(?:\s|$))", re.MULTILINE)
-"""YAML allows this marker nowhere else at the start of a line, not even inside a string."""
-_CRONJOB: Final = re.compile(r"jobTemplate|^kind:\W*cronjob", re.MULTILINE | re.IGNORECASE)
 
 
 def run(terminal: Terminal, paths: list[str], options: Options, excluded: Collection[str]) -> int:
@@ -54,20 +49,16 @@ def convert(
     for file_name, data in inputs:
         for original, manifests in _split(data, file_name):
             converted = [converter.convert(manifest, file_name) for manifest in manifests]
-            is_kept = converted == manifests and not _is_flow_style(original)
+            is_kept = converted == manifests and not cronjob_files.is_flow_style(original)
             text = original if is_kept else yaml_text.dump_manifests(converted, allow_unicode=True)
             output += [
-                "" if _DOCUMENT_START.match(text) else "---\n",
+                "" if cronjob_files.DOCUMENT_START.match(text) else "---\n",
                 text,
                 "" if text.endswith("\n") else "\n",
             ]
     for name in sorted(set(excluded) - converter.seen):
         terminal.error(f"warning: --exclude: there is no CronJob named {name}")
     return "".join(output).encode()  # YAML is UTF-8 in every locale.
-
-
-def _is_flow_style(text: str) -> bool:
-    return text.lstrip().startswith(("{", "["))
 
 
 def _has_manifests(data: bytes, file_name: str) -> bool:
@@ -79,11 +70,7 @@ def _has_manifests(data: bytes, file_name: str) -> bool:
 def _split(data: bytes, file_name: str) -> Iterator[tuple[str, list[Manifest]]]:
     """Yield the text of each YAML document with its manifests, of which a list has several."""
     try:
-        for text in filter(None, _DOCUMENT_START.split(data.decode(json.detect_encoding(data)))):
-            document = text.encode()
-            if not _CRONJOB.search(text) and not _is_flow_style(text):
-                # This text is only copied, so it may be YAML that only kubectl can read.
-                document = documents.skim_if_foreign(document)
+        for text, document in cronjob_files.split(data):
             yield text, cronjob_files.parse(document, file_name, [])
     except UnicodeError, exits.UsageError:
         # This reports the error with its position in the whole file.

@@ -460,6 +460,16 @@ def test_invalid_cronjob_hides_only_the_cronjobs_with_its_name(shell):
     assert "patched: another CronJob with this name has an error" in result.err
 
 
+def test_yaml_of_another_kind_does_not_hide_the_cronjobs(shell):
+    service = (
+        "apiVersion: v1\nkind: Service\nmetadata:\n  name: web\n"
+        "  labels: &labels {tier: web}\n  annotations: {tier: db, <<: *labels}\n"
+    )
+    result = shell.run("import cronjobs -", stdin=f"{service}---\n{yaml.safe_dump(cronjob())}")
+    assert result.code == 0
+    assert "imported 1 of 1 CronJobs; ignored 1 Service" in result.err
+
+
 def test_kueue_can_hold_a_pod_indefinitely(shell):
     labels = {"kueue.x-k8s.io/queue-name": "batch"}
     result = run(shell, cronjob(job={"suspend": True}, job_metadata={"labels": labels}))

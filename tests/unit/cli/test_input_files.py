@@ -230,6 +230,12 @@ def test_merge_key_at_the_top_of_a_mapping_gives_way_to_the_written_keys():
     assert document["own"] == {"a": 4, "b": 2, "c": 3}
 
 
-def test_merge_key_below_a_key_that_it_sets_is_rejected():
+def test_merge_key_may_repeat_the_value_of_a_key_above_it():
+    (document,) = yaml_loader.load_all(b"base: &base {a: x, b: 2}\nown: {a: 'x', <<: *base}")
+    assert document["own"] == {"a": "x", "b": 2}
+
+
+@pytest.mark.parametrize("value", ["4", "'1'", "[1]"])
+def test_merge_key_below_a_key_that_it_changes_is_rejected(value):
     with pytest.raises(ValueError, match=r"line 2: << sets a key .* move << to the top"):
-        yaml_loader.load_all(b"base: &base {a: 1}\nown: {a: 4, <<: *base}")
+        yaml_loader.load_all(f"base: &base {{a: 1}}\nown: {{a: {value}, <<: *base}}".encode())
