@@ -264,7 +264,10 @@ def _false_notices(record, snapshot):
         name, reason = change["name"], change["reason"]
         if not change["isProblem"]:
             continue
-        if change["kind"] == "Queue":
+        if reason == "AttemptsFailing":
+            pods = [pod for pod in record.pods if pod.queue == name]
+            is_true = any(pod.container.exit_code or pod.container.deleted_at for pod in pods)
+        elif change["kind"] == "Queue":
             # The failed runs of a deleted template have no resource that could report them.
             is_true = reason in _WAITING_JOBS or (reason == "FailedJobs" and bool(failed))
         elif change["kind"] == "Broker":

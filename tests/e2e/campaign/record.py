@@ -45,6 +45,7 @@ class Pod:
         self.name = container.pod["metadata"]["name"]
         self.kubernetes_job = container.pod["metadata"]["labels"][JOB_NAME]
         self.job_id = environment["ANVILMQ_JOB_ID"]
+        self.queue = environment["ANVILMQ_JOB_QUEUE"]
         self.run = environment.get("ANVILMQ_JOB_FLOW_ID", self.job_id)
         self.scheduler = environment.get("ANVILMQ_JOB_SCHEDULER")
         self.attempt = int(environment["ANVILMQ_JOB_ATTEMPT"])
