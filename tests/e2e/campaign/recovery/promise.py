@@ -198,6 +198,8 @@ def _judge_run(effects, record, evidence, run):
     versions = [version for _, version in record.versions[run.name] if version]
     flow_id = versions[-1].get("status", {}).get("flowId")
     live = record.live["flowruns"].get(run.name)
+    if live is None and flow_id is None:
+        return  # It is not in Git, and was lost with the cluster before it was submitted.
     outcome = condition(live, "Succeeded") if live else {}
     keys = [_run_key(key, flow_id) for key in positions(run.template, run.name)]
     if run.origin in _ALWAYS_NEW:
@@ -240,20 +242,23 @@ def _judge_ticks(effects, record, evidence, scheduler):
             effects.report(Fault.UNRECORDED, keys[0], f"it {state}, and the history omits it")
             continue
         shown = f"{schedulers.TickOutcome.Name(tick.outcome)}: {tick.message}"
-        cause = _cause_of_lost_tick(evidence, scheduler, at, tick.outcome)
+        cause = _cause_of_lost_tick(evidence, scheduler, at, keys, tick.outcome)
         if _gave_way_to_later_tick(record, scheduler, tick):
             cause = Cause.POLICY
         is_completed = tick.outcome == schedulers.TICK_OUTCOME_COMPLETED
         _judge_work(effects, keys, shown, cause and (cause, shown), is_shown_as_done=is_completed)
 
 
-def _cause_of_lost_tick(evidence, scheduler, at, outcome):
+def _cause_of_lost_tick(evidence, scheduler, at, keys, outcome):
     """Return the cause that the history gives for a tick's outcome, if the test provided it."""
     if outcome == schedulers.TICK_OUTCOME_UNKNOWN:
         # A tick can be due, but not yet have fired, as the backup begins.
         latest = at + scheduler.fields["everySeconds"]
-        if any(one.backup.at < latest and at < one.serving_at for one in evidence.restores):
-            return Cause.RESTORE
+        for restore in evidence.restores:
+            # Under Forbid, it can also wait behind the ticks that are being caught up.
+            could_wait = scheduler.forbids_overlap and restore.backup.finished.isdisjoint(keys)
+            if (restore.backup.at < latest or could_wait) and at < restore.serving_at:
+                return Cause.RESTORE
     elif outcome == schedulers.TICK_OUTCOME_MISSED:
         if scheduler.fields["catchUpPolicy"] != "All":
             return Cause.POLICY
