@@ -109,3 +109,26 @@ async def test_dry_run_names_an_earlier_direct_run_of_its_date(api):
     assert preview.warnings == [
         f"Run {run.flow_id} of leaf already has the date 2019-12-25 and these parameters."
     ]
+
+
+@rule("6.18")
+@pytest.mark.parametrize(
+    ("other", "is_warned"),
+    [(IN_TOKYO, True), ({"run_time_ms": CHRISTMAS_EVE_MS + 86_400_000}, False), (None, False)],
+    ids=["same time", "next day", "no other run"],
+)
+async def test_retry_names_another_direct_run_that_has_done_its_date(api, other, is_warned):
+    failed = await api.call("RunFlowTemplate", template="leaf", **IN_TOKYO)
+    await api.settle(*await api.claim(1, QUEUE), "FAIL", non_retryable=True)
+    expected = []
+    if other:
+        run = await api.call("RunFlowTemplate", template="leaf", **other)
+        await work(api)
+    if is_warned:
+        expected = [
+            f"Run {run.flow_id} of leaf already has the date 2019-12-25 and these parameters."
+        ]
+    preview = await api.call("PlanRetry", flow={"flow_id": failed.flow_id})
+    assert preview.warnings == expected
+    by_filter = await api.call("RetryJobs", filter={"queue": QUEUE}, dry_run=True)
+    assert by_filter.warnings == expected

@@ -8,9 +8,13 @@ runs are also compared with each other.
 
 from __future__ import annotations
 
-from typing import Final
+import itertools
+import json
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.flows.template import Template
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.templates import RunTemplate
@@ -26,10 +30,23 @@ from anvilmq_broker.store.transaction import Transaction
 
 _MAX_SCHEDULERS: Final = 20
 _MAX_RECENT_RUNS: Final = 1_000
+_MAX_RETRIED_RUNS: Final = 20
 _SAME_DATE_MS: Final = 3 * tick_records.DAY_MS
 """An upper bound on the distance between two times that have one date in different zones."""
 _LAST_DAY: Final = schedule.LAST_MS // tick_records.DAY_MS - 1
 _DOES_WORK: Final = (Outcome.UNFINISHED, Outcome.COMPLETED)
+
+
+class _DirectRun(NamedTuple):
+    ref: JobRef
+    queue: str
+    source: RunSource
+    date: str
+
+    @property
+    def warning(self) -> str:
+        run = f"Run {format_id(self.ref)} of {self.source.template}"
+        return f"{run} already has the date {self.date} and these parameters."
 
 
 def date_at(at_ms: int, time_zone: str) -> str:
@@ -58,29 +75,60 @@ def of_earlier_direct_run(
 ) -> tuple[str, ...]:
     """Warn if a completed or unfinished direct run has the same time and parameters."""
     zone = command.time_zone or localtime.DEFAULT_ZONE
-    runs = tx.db.run(
+    states_time = bool(command.run_time_ms)
+    for run in _direct_runs(tx, command.name, at_ms, zone, states_time=states_time):
+        is_visible = queue_scope.allowed(run.queue, command.allowed)
+        if is_visible and repeated_ticks.has_same_parameters(run.source, command, template):
+            return (run.warning,)
+    return ()
+
+
+def of_retried_direct_runs(tx: Transaction, jobs: Iterable[Job]) -> tuple[str, ...]:
+    """Warn of each retried direct run whose time and parameters another direct run has."""
+    flows = dict.fromkeys(job.flow for job in jobs if job.flow and not job.scheduler)
+    warnings = []
+    for flow in itertools.islice(flows, _MAX_RETRIED_RUNS):
+        for row in tx.db.run("flow_source", flow.number):
+            own = RunSource(*row)
+            zone = own.time_zone or localtime.DEFAULT_ZONE
+            states_time = own.run_time_ms != flow.created_ms
+            runs = _direct_runs(tx, own.template, own.run_time_ms, zone, states_time=states_time)
+            for run in runs:
+                if run.ref != flow and _values(run.source) == _values(own):
+                    warnings.append(run.warning)
+                    break
+    return tuple(warnings)
+
+
+def _direct_runs(
+    tx: Transaction, template: str, at_ms: int, zone: str, *, states_time: bool
+) -> Iterator[_DirectRun]:
+    """Yield a template's completed and unfinished direct runs for a time.
+
+    The newest comes first, so that one which starts during a question causes a new warning.
+    """
+    rows = tx.db.run(
         "template_runs_for_times",
-        command.name,
+        template,
         _MAX_RECENT_RUNS,
         at_ms - _SAME_DATE_MS,
         at_ms + _SAME_DATE_MS,
     )
-    # The newest run is named, so that one which starts during the question causes a new warning.
-    for number, created_ms, queue_id, earlier_ms, earlier_zone in sorted(runs, reverse=True):
-        if not command.run_time_ms and earlier_ms == created_ms:
+    for number, created_ms, queue_id, other_ms, other_zone in sorted(rows, reverse=True):
+        if not states_time and other_ms == created_ms:
             continue  # Neither run states a time.
-        if not _is_same_time(at_ms, zone, earlier_ms, earlier_zone or zone):
-            continue
-        if not queue_scope.allowed(tx.queue_name(queue_id), command.allowed):
-            continue
-        (row,) = tx.db.run("flow_source", number)
-        if repeated_ticks.has_same_parameters(RunSource(*row), command, template):
-            run_id = format_id(JobRef(number, created_ms))
-            date = date_at(earlier_ms, earlier_zone or zone)
-            return (
-                f"Run {run_id} of {command.name} already has the date {date} and these parameters.",
-            )
-    return ()
+        if _is_same_time(at_ms, zone, other_ms, other_zone or zone):
+            (row,) = tx.db.run("flow_source", number)
+            date = date_at(other_ms, other_zone or zone)
+            ref = JobRef(number, created_ms)
+            yield _DirectRun(ref, tx.queue_name(queue_id), RunSource(*row), date)
+
+
+def _values(source: RunSource) -> dict[str, object]:
+    """Return a run's parameters, including the defaults that it used."""
+    defaults: dict[str, object] = json.loads(source.defaults_json or "{}")
+    given: dict[str, object] = json.loads(source.parameters_json or "{}")
+    return defaults | given
 
 
 def _is_same_time(first_ms: int, first_zone: str, second_ms: int, second_zone: str) -> bool:

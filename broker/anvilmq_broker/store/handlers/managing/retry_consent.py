@@ -12,6 +12,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.handlers.common import run_dates
 from anvilmq_broker.store.handlers.managing import overtaken_jobs, retry_plans
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.transaction import Transaction
@@ -43,7 +44,9 @@ def plan(tx: Transaction, command: RetryJob | RetryFlow) -> Plan | Rejection:
         if rejection is not None:
             return rejection
     warnings = [overtaken_jobs.warning(job.ref, job.group_id) for job in overtaken[:_MAX_WARNINGS]]
-    planned = planned._replace(order_warnings=tuple(warnings))
+    jobs = [job for reset in planned.resets for job in reset.jobs]
+    repeats = (*planned.tick_warnings, *run_dates.of_retried_direct_runs(tx, jobs))
+    planned = planned._replace(order_warnings=tuple(warnings), tick_warnings=repeats)
     if command.confirmed is None:
         return planned
     later_steps = retry_plans.later_steps(tx, planned)
