@@ -53,7 +53,7 @@ class History:
 
     def add_pod(self, position, at, **variables):
         """Record a pod that succeeded. `variables` omit the prefix ANVILMQ_JOB_."""
-        variables |= {"ID": f"job-{at}", "ATTEMPT": "1", "MAX_ATTEMPTS": "1"}
+        variables |= {"ID": f"job-{at}", "QUEUE": "work", "ATTEMPT": "1", "MAX_ATTEMPTS": "1"}
         environment = {f"ANVILMQ_JOB_{name}": value for name, value in variables.items()}
         environment |= {"POSITION": position, "TIME_LIMIT": "none"}
         env = [{"name": name, "value": value} for name, value in environment.items()]

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.flows.template import Template
-from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.jobs.view import Listed
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.templates import RunTemplate
@@ -83,7 +83,7 @@ def of_earlier_direct_run(
     return ()
 
 
-def of_retried_direct_runs(tx: Transaction, jobs: Iterable[Job]) -> tuple[str, ...]:
+def of_retried_direct_runs(tx: Transaction, jobs: Iterable[Listed]) -> tuple[str, ...]:
     """Warn of each retried direct run whose time and parameters another direct run has."""
     flows = dict.fromkeys(job.flow for job in jobs if job.flow and not job.scheduler)
     warnings = []
