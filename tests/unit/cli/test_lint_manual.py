@@ -15,16 +15,22 @@ def test_manifests_are_collected():
     )
 
 
+def with_unique_names(manifests):
+    """Rename the later uses of a name, which `lint` refuses. `after` can name the first."""
+    names = set()
+    for index, manifest in enumerate(manifests):
+        name = manifest["metadata"]["name"]
+        yield manifest | {"metadata": {"name": f"{name}-{index}" if name in names else name}}
+        names.add(name)
+
+
 @pytest.mark.parametrize(
     ("kind", "command"), [("FlowTemplate", "flow template lint"), ("JobScheduler", "schedule lint")]
 )
 def test_manifests_pass_strict_lint(shell, kind, command):
     manifests = [one for listed in MANIFESTS.values() for one in listed if one["kind"] == kind]
-    if kind == "JobScheduler":  # Several pages use the same name, which `lint` refuses.
-        manifests = [
-            manifest | {"metadata": {"name": f"{manifest['metadata']['name']}-{index}"}}
-            for index, manifest in enumerate(manifests)
-        ]
+    if kind == "JobScheduler":
+        manifests = list(with_unique_names(manifests))
     result = shell.run(f"{command} --strict -", stdin=json.dumps(manifests))
     assert [line for line in result.lines if not line.endswith(": ok")] == []
     assert (result.code, result.err_without_times, len(result.lines)) == (0, "", len(manifests))

@@ -177,10 +177,12 @@ async def test_scheduler_reports_a_restore_hold_until_it_ends(applied):
 
 
 @pytest.mark.parametrize("spec", [{"suspend": True}, {"schedule": "@manual"}])
-async def test_scheduler_without_a_next_run_ignores_a_restore_hold(harness, spec):
+async def test_scheduler_without_a_next_run_names_a_restore_hold_but_is_not_blocked(harness, spec):
     await apply(harness, "a", **spec)
     await report_hold(harness, 1_000)
-    assert await check_health(harness, "a") == ("NoResult", "")
+    reason, problem = await check_health(harness, "a")
+    assert reason == "NoResult"
+    assert problem.startswith("the broker is on hold after a restore")
 
 
 async def test_scheduler_reports_a_runner_that_cannot_start_before_any_run_is_due(applied):

@@ -25,7 +25,8 @@ def test_only_the_schedules_for_workers_are_left_out():
         text = path.read_text()
         if re.search(r"kind\W+(FlowTemplate|JobScheduler)", text) and text not in included:
             left_out.append(str(path.relative_to(ROOT)))
-    assert sorted(left_out) == sorted([*examples.RENDERED, "examples/kubernetes/scheduler.yaml"])
+    for_workers = ["examples/dependencies/schedules.yaml", "examples/kubernetes/scheduler.yaml"]
+    assert sorted(left_out) == sorted([*examples.RENDERED, *for_workers])
 
 
 def test_each_template_that_is_not_started_is_used_by_another_resource(manifests):
