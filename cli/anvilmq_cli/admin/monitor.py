@@ -104,8 +104,8 @@ async def monitor(
     if test:
         try:
             await sender.send_test()
-        except Refused as refusal:
-            raise exits.CommandExit(exits.FAILED, f"error: {refusal}") from None
+        except Refused as error:
+            raise exits.CommandExit(exits.FAILED, f"error: {error}") from None
         cli.terminal.note("sent a test notice")
         return
     cli.terminal.note(f"Monitoring {address}. Press Ctrl-C to stop.")

@@ -89,7 +89,7 @@ async def _fetch(fetch_preview: Callable[[], Awaitable[Preview]]) -> Preview | N
     except errors.PermissionDenied:
         return None  # A token can be allowed a retry, but not its plan.
     except errors.NotFound, errors.FailedPrecondition, errors.AlreadyExists, errors.QueueFull:
-        return None  # The retry gets the same refusal, and reports it or asks about it.
+        return None  # The retry gets the same error, and reports it or asks about it.
 
 
 async def start_run[

@@ -112,7 +112,7 @@ async def fetch_plan(context: Context, request: _Retry) -> flow_api.PlanRetryRes
 async def preview(
     context: Context, request: _Retry | job_api.RedriveJobRequest, *, is_alone: bool = True
 ) -> Preview:
-    """Preview a retry or a redrive, and leave it to the action to report a refusal."""
+    """Preview a retry or a redrive, and leave it to the action to report an error."""
     with suppress(*_REJECTIONS):
         if not isinstance(request, job_api.RedriveJobRequest):
             return Preview(await fetch_plan(context, request), is_alone)

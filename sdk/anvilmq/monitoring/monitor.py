@@ -80,9 +80,9 @@ class Monitor:
         items = [self._item(report) for report in reports[: bodies.MAX_LISTED]]
         try:
             await self._post(items, len(reports))
-        except delivery.Refused as refusal:
-            self._paused_until_s = self._clock.monotonic() + refusal.pause_s
-            self._log(f"warning: the notice was not sent: {refusal}")
+        except delivery.Refused as error:
+            self._paused_until_s = self._clock.monotonic() + error.pause_s
+            self._log(f"warning: the notice was not sent: {error}")
             return
         self._ledger.record(reports, now_ms)
         self._ledger.count_notice(now_ms)

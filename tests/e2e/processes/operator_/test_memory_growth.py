@@ -130,16 +130,16 @@ async def test_pod_that_cannot_be_created_names_the_growth(rig):
         handle = await rig.add(None, backoff=AT_ONCE)
         end(rig, first := await rig.next_job(), OUT_OF_MEMORY)
         second = await rig.next_job(first)
-        refusal = "maximum memory usage per Container is 100Mi, but limit is 128Mi"
+        cause = "maximum memory usage per Container is 100Mi, but limit is 128Mi"
         event = {
             "metadata": {"name": "refused"},
             "involvedObject": {"uid": second["metadata"]["uid"]},
             "type": "Warning",
-            "message": refusal,
+            "message": cause,
         }
         rig.api.put("Event", event)
         message = await rig.until_blocked(handle, "PodNotStarting")
     assert message == (
-        f"the pod cannot start yet: {refusal}; memoryGrowth gave container main a memory request "
+        f"the pod cannot start yet: {cause}; memoryGrowth gave container main a memory request "
         "of 64Mi and a limit of 128Mi; if that is too much, lower memoryGrowth.max"
     )
