@@ -14,7 +14,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
+from anvilmq_broker.engine.timers.pruner import FIRST_CHECK_MS
 from bench import harness, report, slow_disk
 from bench.broker import Broker, Server, add_baseline_argument
 from bench.peers import install, workloads

@@ -11,7 +11,7 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.graphs import DEFAULT_CLEANUP_TIMEOUT_MS
 from anvilmq_broker.domain.queues.retention import HISTORY_MS
 from anvilmq_broker.domain.state import State, WaitReason
-from anvilmq_broker.engine.pruner import EMPTY_PASS_DELAY_MS
+from anvilmq_broker.engine.timers.pruner import EMPTY_PASS_DELAY_MS
 from anvilmq_broker.store.schema import GRAPH_SHIFT
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest

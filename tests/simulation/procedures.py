@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from anvilmq_broker.domain.errors import StorageFull
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.admission import RETRY_WRITES_MS
+from anvilmq_broker.engine.calls.admission import RETRY_WRITES_MS
 from tests.simulation import backups
 from tests.simulation.specs import GROUPS
 from tests.support.durable import COMPENSATED_STEPS

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from anvilmq._jobs.attempts import Attempt
 from anvilmq.context import Job
-from anvilmq_broker.engine.leases import Leases
-from anvilmq_broker.engine.sessions import Sessions
+from anvilmq_broker.engine.workers.leases import Leases
+from anvilmq_broker.engine.workers.sessions import Sessions
 from anvilmq_proto.v1 import types_pb2 as types
 from tests.simulation.restart_site import LEASE_S, PERIOD_S, QUEUE, Site
 from tests.support.effects import Cause, Effects

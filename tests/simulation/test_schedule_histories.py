@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.schedules import tick_records
-from anvilmq_broker.store.handlers.common import tick_outcomes
 from anvilmq_broker.store.handlers.schedulers import repair_plans
+from anvilmq_broker.store.handlers.ticks import tick_outcomes
 from anvilmq_broker.store.rows.tick_rows import TickWriter
 from tests.simulation import schedules
 from tests.support import databases

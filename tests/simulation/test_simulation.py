@@ -5,7 +5,7 @@ runs 5,000.
 import pytest
 
 from anvilmq_broker.store.handlers.graphs import slots
-from anvilmq_broker.store.handlers.managing import retry_slots
+from anvilmq_broker.store.handlers.retries import retry_slots
 from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 from tests.simulation import history, procedures
 from tests.support import databases

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from anvilmq_broker.store.handlers.maintenance import kept_jobs
-from anvilmq_broker.store.handlers.managing import missing_records
+from anvilmq_broker.store.handlers.retries import missing_records
 from tests.simulation import waiting
 from tests.support import databases
 from tests.support.rules import rule

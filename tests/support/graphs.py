@@ -44,8 +44,8 @@ from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.graphs import parse_graph
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.store import retention_timers
-from anvilmq_broker.store.handlers.common import flow_sizes
 from anvilmq_broker.store.handlers.maintenance import kept_jobs
+from anvilmq_broker.store.handlers.trees import flow_sizes
 from anvilmq_broker.store.rows import lapsed_jobs
 from anvilmq_broker.store.schema import count_key
 from anvilmq_proto.v1 import types_pb2

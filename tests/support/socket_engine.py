@@ -9,7 +9,7 @@ from typing import cast
 
 from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine
 from anvilmq_broker.engine.loop import Engine
-from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.engine.metrics.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.server import InprocHub, SocketHub

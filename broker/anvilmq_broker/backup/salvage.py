@@ -27,9 +27,9 @@ from anvilmq_broker.store.db.libsql import damaged_log, maintenance, volume
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.db.sqlite.tables import SqliteTables
-from anvilmq_broker.store.handlers.common import tick_outcomes
 from anvilmq_broker.store.handlers.graphs import progress
 from anvilmq_broker.store.handlers.groups import gate
+from anvilmq_broker.store.handlers.ticks import tick_outcomes
 from anvilmq_broker.store.rows import bookkeeping
 from anvilmq_broker.store.store import SqlStore
 

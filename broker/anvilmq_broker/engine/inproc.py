@@ -11,10 +11,10 @@ from typing import Final, Protocol
 
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import errors
+from anvilmq_broker.engine.calls.renderer import Renderer
+from anvilmq_broker.engine.lifecycle.storage import FileTasks
 from anvilmq_broker.engine.loop import Engine
-from anvilmq_broker.engine.renderer import Renderer
-from anvilmq_broker.engine.storage import FileTasks
-from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.engine.metrics.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.client import FramedBroker
 from anvilmq_broker.ipc.server import InprocHub, InprocPeer

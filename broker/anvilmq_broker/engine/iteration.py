@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.commands import Command, Notice
 from anvilmq_broker.domain.messages.attempts import Delivery
-from anvilmq_broker.engine.waits import WaitingClaim
+from anvilmq_broker.engine.calls.waits import WaitingClaim
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol

@@ -28,25 +28,19 @@ from anvilmq_broker.domain.messages.maintenance import FollowClock, Info, Pruned
 from anvilmq_broker.domain.messages.schedulers import Reanchored
 from anvilmq_broker.domain.messages.storage import StorageQuery
 from anvilmq_broker.domain.state import WaitReason
-from anvilmq_broker.engine import (
-    admission,
-    claim_responses,
-    event_polls,
-    long_calls,
-    queue_labels,
-    scheduler_metrics,
-)
-from anvilmq_broker.engine.gateway_probes import GatewayProbes
+from anvilmq_broker.engine.calls import admission, claim_responses, event_polls, long_calls
+from anvilmq_broker.engine.calls.renderer import Renderer
+from anvilmq_broker.engine.calls.waits import Watch
 from anvilmq_broker.engine.inbox import GATHER_MS, MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration
+from anvilmq_broker.engine.lifecycle.storage import FileTasks, NoFileTasks, StorageService
 from anvilmq_broker.engine.memory import Memory
-from anvilmq_broker.engine.pruner import Pruner
+from anvilmq_broker.engine.metrics import queue_labels, scheduler_metrics
+from anvilmq_broker.engine.metrics.telemetry import Telemetry
+from anvilmq_broker.engine.metrics.zero_series import with_zero_series
 from anvilmq_broker.engine.reader import Reader
-from anvilmq_broker.engine.renderer import Renderer
-from anvilmq_broker.engine.storage import FileTasks, NoFileTasks, StorageService
-from anvilmq_broker.engine.telemetry import Telemetry
-from anvilmq_broker.engine.waits import Watch
-from anvilmq_broker.engine.zero_series import with_zero_series
+from anvilmq_broker.engine.timers.pruner import Pruner
+from anvilmq_broker.engine.workers.gateway_probes import GatewayProbes
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Hub, Peer
 from anvilmq_broker.metrics import Snapshot

@@ -9,9 +9,9 @@ from anvilmq_broker.app.control import ControlChannel
 from anvilmq_broker.domain.leadership import Candidate
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.attempts import Claim
-from anvilmq_broker.engine.leadership import Leadership
+from anvilmq_broker.engine.lifecycle.leadership import Leadership
 from anvilmq_broker.engine.loop import Engine
-from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.engine.metrics.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import InprocHub
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase

@@ -8,7 +8,7 @@ from anvilmq_broker.domain.errors import Fenced, StartupError, StoreError
 from anvilmq_broker.domain.messages.attempts import Renew, Settle
 from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.queues import GetQueue
-from anvilmq_broker.engine.leadership import CONFIRM_INTERVAL_MS
+from anvilmq_broker.engine.lifecycle.leadership import CONFIRM_INTERVAL_MS
 from anvilmq_broker.store.db.postgres.election import STARTUP_TIMEOUT_FACTOR
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.e2e.postgres.nodes import ADD, CLAIM, LEASE_MS, TIMEOUT_MS, Node

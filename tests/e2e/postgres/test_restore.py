@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.maintenance import ResumeBroker
 from anvilmq_broker.domain.messages.queues import GetQueue
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.leadership import CONFIRM_INTERVAL_MS
+from anvilmq_broker.engine.lifecycle.leadership import CONFIRM_INTERVAL_MS
 from tests.e2e.postgres.nodes import ADD, CLAIM, TIMEOUT_MS, Node
 from tests.support import bundles, postgres
 from tests.support.clock import FakeClock

@@ -14,8 +14,8 @@ import structlog
 
 from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.engine.loop import Engine
+from anvilmq_broker.engine.metrics.telemetry import Telemetry
 from anvilmq_broker.engine.random_source import SystemRandomSource
-from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import SocketHub
 from anvilmq_broker.store.db.sqlite import dialect

@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq_broker.domain.schedules import decision, facts, inputs
 from anvilmq_broker.engine import inproc
-from anvilmq_broker.engine.scheduler import Scheduler
+from anvilmq_broker.engine.timers.scheduler import Scheduler
 from anvilmq_broker.store.rows import tick_inputs
 from tests.simulation.dependencies import ledger
 from tests.simulation.dependencies.diamond import Diamond

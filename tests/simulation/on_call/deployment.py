@@ -18,8 +18,9 @@ from anvilmq.app import Anvil
 from anvilmq.worker import Worker
 from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.domain.schedules import waiting
-from anvilmq_broker.engine import loop, pruner, scheduler
+from anvilmq_broker.engine import loop
 from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.engine.timers import pruner, scheduler
 from anvilmq_broker.store.handlers.schedulers import repairs
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_cli import exits, main, registration

@@ -6,9 +6,9 @@ Each function takes pytest's `monkeypatch`.
 from anvilmq import Job
 from anvilmq_broker.domain.schedules import decision
 from anvilmq_broker.domain.schedules.decision import Decision, Verb
-from anvilmq_broker.store.handlers.common import manual_runs
-from anvilmq_broker.store.handlers.managing import retried_ticks
+from anvilmq_broker.store.handlers.retries import retried_ticks
 from anvilmq_broker.store.handlers.schedulers import next_ticks, repair_plans
+from anvilmq_broker.store.handlers.ticks import manual_runs
 
 
 def _do_nothing(*_arguments, **_options):

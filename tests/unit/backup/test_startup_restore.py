@@ -1,6 +1,6 @@
 """The restore at a broker's start."""
 
-from anvilmq_broker.engine.startup_restore import Request, restore_if_empty
+from anvilmq_broker.engine.lifecycle.startup_restore import Request, restore_if_empty
 
 
 def test_engine_process_does_not_open_the_location(tmp_path, monkeypatch):

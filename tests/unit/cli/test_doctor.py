@@ -17,7 +17,7 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
-from anvilmq_broker.engine.leases import Leases
+from anvilmq_broker.engine.workers.leases import Leases
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_cli.admin import gateway_checks

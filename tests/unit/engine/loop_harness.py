@@ -5,7 +5,7 @@ from __future__ import annotations
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.workers import AddCredit, Deliveries, OpenSession, Pool
 from anvilmq_broker.engine.loop import Engine
-from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.engine.metrics.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import InprocHub, InprocPeer
 from anvilmq_broker.store.memory import MemoryStore

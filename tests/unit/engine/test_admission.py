@@ -9,7 +9,7 @@ from anvilmq_broker.domain.messages.jobs import DeleteJob
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.messages.storage import SetMaintenance
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.admission import RETRY_WRITES_MS
+from anvilmq_broker.engine.calls.admission import RETRY_WRITES_MS
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.unit.engine.failing_store import FailingStore

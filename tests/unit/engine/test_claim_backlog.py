@@ -5,7 +5,7 @@ import asyncio
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.attempts import Claim
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.claim_backlog import MAX_CLAIMED_BYTES, ClaimBacklog
+from anvilmq_broker.engine.calls.claim_backlog import MAX_CLAIMED_BYTES, ClaimBacklog
 from anvilmq_broker.engine.iteration import Item, Iteration
 from anvilmq_broker.ipc.server import CONGESTED_BYTES, SATURATED_BYTES, Peer
 from tests.support import bundles

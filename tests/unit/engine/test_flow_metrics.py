@@ -1,7 +1,7 @@
 """The names and values of the flow metrics."""
 
 from anvilmq_broker.domain.state import FinishReason, State
-from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.engine.metrics.telemetry import Telemetry
 from anvilmq_broker.gateway.telemetry import Telemetry as GatewayTelemetry
 from anvilmq_broker.store import protocol
 from tests.support.rules import rule

@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.common import LeaseRef
-from anvilmq_broker.engine.leases import BUCKET_MS, Lease, Leases
+from anvilmq_broker.engine.workers.leases import BUCKET_MS, Lease, Leases
 from anvilmq_broker.store.protocol import HeldLease, Slot, Started
 from tests.support.clock import START_MS, FakeClock
 from tests.support.rules import rule

@@ -19,7 +19,7 @@ from anvilmq_broker.domain.messages.jobs import CancelJob, JobFound, WaitJob
 from anvilmq_broker.domain.messages.workers import AddCredit, Deliveries
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.inbox import GATHER_MS
-from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
+from anvilmq_broker.engine.timers.pruner import FIRST_CHECK_MS
 from anvilmq_broker.store.batch import SqlBatch
 from tests.support import bundles
 from tests.support.rules import rule

@@ -31,9 +31,9 @@ from anvilmq_broker.domain.messages.templates import (
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import Concurrency, State
 from anvilmq_broker.engine import loop
-from anvilmq_broker.engine.long_calls import LongCalls
-from anvilmq_broker.engine.renderer import Renderer
-from anvilmq_broker.engine.storage import NoFileTasks
+from anvilmq_broker.engine.calls.long_calls import LongCalls
+from anvilmq_broker.engine.calls.renderer import Renderer
+from anvilmq_broker.engine.lifecycle.storage import NoFileTasks
 from anvilmq_broker.store.handlers.flows import flows, rendering
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import graphs

@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, ListJobs
 from anvilmq_broker.domain.messages.workers import AddCredit, Deliveries
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.loop import MAX_APPLY_MS
-from anvilmq_broker.engine.pruner import RECHECK_MS
+from anvilmq_broker.engine.timers.pruner import RECHECK_MS
 from anvilmq_broker.ipc import link
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.batch import SqlBatch

@@ -12,7 +12,7 @@ from anvilmq_broker.domain.messages.templates import (
     TemplateSpec,
     UpsertTemplate,
 )
-from anvilmq_broker.engine.queue_labels import QueueUse, transfers
+from anvilmq_broker.engine.metrics.queue_labels import QueueUse, transfers
 from tests.support.bundles import QUEUE, complete, new_job
 from tests.unit.engine.rig import Rig
 

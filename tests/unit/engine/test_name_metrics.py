@@ -1,7 +1,7 @@
 """The metrics by job name."""
 
 from anvilmq_broker import metrics
-from anvilmq_broker.engine.name_metrics import NameMetrics
+from anvilmq_broker.engine.metrics.name_metrics import NameMetrics
 from tests.support.bundles import QUEUE, complete, fail, new_job, policy
 
 ATTEMPTS = "anvilmq_job_name_attempts_total"

@@ -4,7 +4,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.state import FinishReason, State
-from anvilmq_broker.engine.gateway_probes import MAX_SILENCE_MS, GatewayProbes
+from anvilmq_broker.engine.workers.gateway_probes import MAX_SILENCE_MS, GatewayProbes
 from anvilmq_broker.ipc import link
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles

@@ -6,8 +6,8 @@ from anvilmq_broker.domain.messages.attempts import Claim, WorkerIdentity
 from anvilmq_broker.domain.messages.queues import GetQueue
 from anvilmq_broker.domain.messages.schedulers import GetScheduler, UpsertScheduler
 from anvilmq_broker.domain.state import WaitReason
-from anvilmq_broker.engine import pollers
-from anvilmq_broker.engine.leases import Leases
+from anvilmq_broker.engine.workers import pollers
+from anvilmq_broker.engine.workers.leases import Leases
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.unit.conformance.scheduling import MINUTE, SECOND, spec

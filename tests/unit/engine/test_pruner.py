@@ -8,7 +8,7 @@ from anvilmq_broker.domain.messages.attempts import Claim
 from anvilmq_broker.domain.messages.jobs import JobFound, WaitJob
 from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.pruner import (
+from anvilmq_broker.engine.timers.pruner import (
     EMPTY_PASS_DELAY_MS,
     FIRST_CHECK_MS,
     MAX_ROWS,

@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     TriggerScheduler,
     UpsertScheduler,
 )
-from anvilmq_broker.engine.scheduler import (
+from anvilmq_broker.engine.timers.scheduler import (
     INITIAL_FIRED,
     MAX_FIRED,
     MIN_FIRED,

@@ -21,7 +21,7 @@ from anvilmq_broker.domain.messages.workers import (
     WorkerPage,
 )
 from anvilmq_broker.domain.state import InterruptCause, State
-from anvilmq_broker.engine.waits import MAX_CALLERS
+from anvilmq_broker.engine.calls.waits import MAX_CALLERS
 from anvilmq_broker.ipc import link
 from tests.support import bundles
 from tests.support.rules import rule

@@ -5,7 +5,7 @@ import hashlib
 
 import pytest
 
-from anvilmq_broker.engine import broadcasts
+from anvilmq_broker.engine.calls import broadcasts
 from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
 from tests.unit.gateway.harness import run_loop
 

@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
 from anvilmq_broker.gateway.services import bulk_actions
-from anvilmq_broker.store.handlers.managing import bulk_selection
+from anvilmq_broker.store.handlers.bulk import bulk_selection
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_ACTIVE, JOB_STATE_CANCELLED, JOB_STATE_WAITING
 from tests.support.rules import rule
 from tests.unit.gateway.samples import JOB_ID

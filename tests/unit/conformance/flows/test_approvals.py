@@ -23,7 +23,7 @@ from anvilmq_broker.domain.messages.flows import (
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, RetryJob
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine import scheduler_metrics
+from anvilmq_broker.engine.metrics import scheduler_metrics
 from tests.support import bundles
 from tests.support.graphs import add_graph, compiled_nodes, step, store_template
 from tests.support.rules import rule

@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq_broker.store.handlers.managing import bulk_actions
+from anvilmq_broker.store.handlers.bulk import bulk_actions
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
 from tests.support.rules import rule

@@ -14,7 +14,7 @@ from anvilmq_broker.domain.messages.groups import (
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import State, WaitReason
-from anvilmq_broker.store.handlers.common import pins
+from anvilmq_broker.store.handlers.changes import pins
 from tests.support.bundles import QUEUE, complete, fail, new_job, policy
 from tests.support.rules import rule
 from tests.support.upgrades import convert_old_rows

@@ -9,7 +9,7 @@ from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.rate_limit import RateLimit
-from anvilmq_broker.store.handlers.managing import obliteration
+from anvilmq_broker.store.handlers.bulk import obliteration
 from anvilmq_broker.store.rows import group_rows
 from tests.support.bundles import QUEUE, complete
 from tests.unit.conformance.grouping import configure, member

@@ -13,8 +13,8 @@ from anvilmq_broker.domain.messages.schedulers import FireDue, SchedulerSpec, Up
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.handlers.common import subtrees
-from anvilmq_broker.store.handlers.managing import bulk_selection, obliteration
+from anvilmq_broker.store.handlers.bulk import bulk_selection, obliteration
+from anvilmq_broker.store.handlers.trees import subtrees
 from tests.support.bulk_actions import bulk_batches, run_bulk
 from tests.support.bundles import QUEUE, complete, configure, fail, new_job, ref
 from tests.support.rules import rule

@@ -4,7 +4,7 @@ import pytest
 
 from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.state import FinishReason, State
-from anvilmq_broker.engine import missing_handlers
+from anvilmq_broker.engine.workers import missing_handlers
 from tests.support.bundles import QUEUE, new_job, policy, release
 from tests.support.rules import rule
 

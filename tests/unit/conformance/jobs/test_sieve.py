@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.admin import BulkAction
 from anvilmq_broker.domain.messages.common import ErrorInfo
 from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.managing import bulk_selection
+from anvilmq_broker.store.handlers.bulk import bulk_selection
 from anvilmq_broker.store.queries import job_scans, sieve
 from tests.support.bulk_actions import bulk_batches, run_bulk
 from tests.support.bundles import complete, fail, new_job, policy

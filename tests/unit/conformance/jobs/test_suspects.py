@@ -6,7 +6,7 @@ from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.messages.attempts import LeaseOptions
 from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.last_starts import RESERVE_MS
+from anvilmq_broker.engine.workers.last_starts import RESERVE_MS
 from anvilmq_broker.store.handlers.running import claims
 from anvilmq_broker.store.handlers.running.suspects import RECHECK_MS
 from anvilmq_broker.store.protocol import Slot

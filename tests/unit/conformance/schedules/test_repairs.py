@@ -27,7 +27,7 @@ from anvilmq_broker.domain.messages.tick_history import (
     TickSource,
 )
 from anvilmq_broker.domain.state import CatchUp, Concurrency, State
-from anvilmq_broker.engine import scheduler_metrics
+from anvilmq_broker.engine.metrics import scheduler_metrics
 from anvilmq_broker.gateway import status
 from anvilmq_broker.store.handlers.schedulers import repair_plans, tick_ranges
 from tests.support import graphs

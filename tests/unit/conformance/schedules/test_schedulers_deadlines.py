@@ -5,7 +5,7 @@ import pytest
 from anvilmq_broker.domain.messages.schedulers import SuspendScheduler
 from anvilmq_broker.domain.schedules import overdue
 from anvilmq_broker.domain.state import Concurrency, FinishReason, State
-from anvilmq_broker.engine import scheduler_metrics
+from anvilmq_broker.engine.metrics import scheduler_metrics
 from tests.support.bundles import complete, fail, new_job, policy
 from tests.support.rules import rule
 from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, SECOND, spec

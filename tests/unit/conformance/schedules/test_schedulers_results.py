@@ -4,7 +4,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.schedulers import TriggerScheduler
 from anvilmq_broker.domain.state import Concurrency, State
-from anvilmq_broker.engine import scheduler_metrics
+from anvilmq_broker.engine.metrics import scheduler_metrics
 from anvilmq_broker.store.protocol import Started
 from tests.support.bundles import complete, fail, new_job, policy, slots
 from tests.support.rules import rule

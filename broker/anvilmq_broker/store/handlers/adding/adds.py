@@ -27,7 +27,7 @@ from anvilmq_broker.domain.queues.receipt import Receipt
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.adding import batch_writer
-from anvilmq_broker.store.handlers.common import removals
+from anvilmq_broker.store.handlers.deleting import removals
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import reservation_rows
 from anvilmq_broker.store.rows.reservation_rows import Key

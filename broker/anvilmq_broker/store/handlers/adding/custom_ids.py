@@ -11,7 +11,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import removed_jobs
+from anvilmq_broker.store.handlers.deleting import removed_jobs
 from anvilmq_broker.store.rows import lapsed_jobs, old_failure_rows
 from anvilmq_broker.store.schema import count_key
 from anvilmq_broker.store.transaction import Transaction

@@ -19,7 +19,7 @@ from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.adding import custom_ids, inserts
 from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
 from anvilmq_broker.store.handlers.adding.shapes import Shape, options_of
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import job_rows, letter_rows
 from anvilmq_broker.store.transaction import Transaction

@@ -16,8 +16,9 @@ from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import deadlocks, subtrees
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
+from anvilmq_broker.store.handlers.groups import deadlocks
+from anvilmq_broker.store.handlers.trees import subtrees
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
 

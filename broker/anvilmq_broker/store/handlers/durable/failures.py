@@ -12,7 +12,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind, Status
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import subtrees
+from anvilmq_broker.store.handlers.trees import subtrees
 from anvilmq_broker.store.rows import checkpoint_rows, handled_failures
 from anvilmq_broker.store.transaction import Transaction
 

@@ -13,7 +13,7 @@ from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.jobs.transitions import requeue
 from anvilmq_broker.domain.messages.checkpoints import Kind
 from anvilmq_broker.store import schema
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.durable import failures
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Effect, Slot

@@ -12,7 +12,7 @@ from anvilmq_broker.domain.jobs import checkpoints, lifecycle
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, Status
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import checkpoint_rows

@@ -12,7 +12,7 @@ from anvilmq_broker.store.deferred_work import (
     ReleaseHistory,
     ReviewSlots,
 )
-from anvilmq_broker.store.handlers.common import damage
+from anvilmq_broker.store.handlers.changes import damage
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import progress, slots
 from anvilmq_broker.store.handlers.groups import gate

@@ -18,10 +18,11 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.common import flow_sizes, receipts, saving
+from anvilmq_broker.store.handlers.changes import receipts, saving
 from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import creation
+from anvilmq_broker.store.handlers.trees import flow_sizes
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import template_uses
 from anvilmq_broker.store.transaction import Transaction

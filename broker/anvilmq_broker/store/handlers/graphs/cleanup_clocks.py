@@ -18,7 +18,7 @@ from anvilmq_broker.domain.flows import cleanup, graph
 from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, HELD, OWNER, UNRESOLVED, Job
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.protocol import Effect, Expires
 from anvilmq_broker.store.rows import graph_rows
 from anvilmq_broker.store.transaction import Transaction

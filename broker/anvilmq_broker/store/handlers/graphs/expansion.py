@@ -20,8 +20,9 @@ from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.common import deadlocks, flow_sizes
 from anvilmq_broker.store.handlers.graphs import creation, slots
+from anvilmq_broker.store.handlers.groups import deadlocks
+from anvilmq_broker.store.handlers.trees import flow_sizes
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import graph_rows, template_rows, template_uses
 from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT

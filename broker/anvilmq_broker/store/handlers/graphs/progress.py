@@ -11,7 +11,7 @@ from typing import Final
 
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.store.deferred_work import AdvanceGraphs
-from anvilmq_broker.store.handlers.common import damage
+from anvilmq_broker.store.handlers.changes import damage
 from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.handlers.graphs.waves import Wave
 from anvilmq_broker.store.protocol import Applied, Effect

@@ -14,8 +14,9 @@ from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.checkpoints import SendSignal, SentSignal
 from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.store.handlers.common import saving, subtrees
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.durable import signals
+from anvilmq_broker.store.handlers.trees import subtrees
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction

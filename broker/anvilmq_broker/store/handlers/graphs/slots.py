@@ -19,7 +19,7 @@ from anvilmq_broker.domain.flows import slots
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.store.deferred_work import ReviewSlots
-from anvilmq_broker.store.handlers.common import pins
+from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.rows.run_limits import CurrentLimits
 from anvilmq_broker.store.transaction import Transaction
 

@@ -20,10 +20,11 @@ from anvilmq_broker.domain.jobs.job import CLEANING, OWNER, UNRESOLVED, Change, 
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import RunLimit, Step, StepKind
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import saving, subtrees
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.graphs import cleanup_clocks, expansion, outcomes, slots
 from anvilmq_broker.store.handlers.graphs.bypassed_steps import BypassWarnings
 from anvilmq_broker.store.handlers.running import reports
+from anvilmq_broker.store.handlers.trees import subtrees
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import checkpoint_rows, graph_rows
 from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT

@@ -1,1 +1,1 @@
-"""Decides which job of a group can start, and applies the controls of groups."""
+"""Decides which job of a group can start, and protects the group's order."""

@@ -23,7 +23,7 @@ from typing import Final
 from anvilmq_broker.domain.messages.maintenance import Pruned
 from anvilmq_broker.store import expendable_events, retention_timers
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import pins
+from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.handlers.maintenance import (
     expired_jobs,
     expired_rows,

@@ -16,7 +16,8 @@ from typing import NamedTuple
 
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import deletion_sizes, letters, pins, removed_jobs
+from anvilmq_broker.store.handlers.changes import letters, pins
+from anvilmq_broker.store.handlers.deleting import deletion_sizes, removed_jobs
 from anvilmq_broker.store.rows import old_failure_rows
 from anvilmq_broker.store.transaction import Transaction
 

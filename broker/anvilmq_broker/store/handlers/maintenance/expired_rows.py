@@ -7,7 +7,7 @@ from typing import Final
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row, Scalar
-from anvilmq_broker.store.handlers.common import deletion_sizes
+from anvilmq_broker.store.handlers.deleting import deletion_sizes
 from anvilmq_broker.store.handlers.maintenance import expired_jobs, tick_retention
 from anvilmq_broker.store.retention_timers import RowKind
 from anvilmq_broker.store.rows import bookkeeping

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import pins
+from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.transaction import Transaction
 
 _NOT_COMPLETED: Final = 0

@@ -14,7 +14,8 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers, schema
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import deletion_sizes, pins
+from anvilmq_broker.store.handlers.changes import pins
+from anvilmq_broker.store.handlers.deleting import deletion_sizes
 from anvilmq_broker.store.handlers.maintenance import expired_jobs
 from anvilmq_broker.store.handlers.maintenance.expired_jobs import Deleted
 from anvilmq_broker.store.rows import old_failure_rows

@@ -14,7 +14,7 @@ from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Trim
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.maintenance import (
     early_pruning,
     expired_jobs,

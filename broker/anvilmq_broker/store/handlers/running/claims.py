@@ -17,7 +17,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
 from anvilmq_broker.store.cache import Queue, Running
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.handlers.common import damage
+from anvilmq_broker.store.handlers.changes import damage
 from anvilmq_broker.store.handlers.durable import holds, resumption
 from anvilmq_broker.store.handlers.groups import followers, gate
 from anvilmq_broker.store.handlers.queues import limits

@@ -11,7 +11,7 @@ from anvilmq_broker.domain.state import FinishReason, SettleOutcome, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import pins, saving
+from anvilmq_broker.store.handlers.changes import pins, saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import template_results
 from anvilmq_broker.store.transaction import Transaction

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.messages.workers import HandlerLimits
-from anvilmq_broker.store.handlers.common import damage
+from anvilmq_broker.store.handlers.changes import damage
 from anvilmq_broker.store.protocol import Contained, Effect, Started
 from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction

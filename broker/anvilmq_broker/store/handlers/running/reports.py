@@ -13,7 +13,7 @@ from anvilmq_broker.domain.jobs.job import CLEANING, Job
 from anvilmq_broker.domain.messages.attempts import LogLine, Report, Reported
 from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.protocol import Applied, Effect, Expires, InputUnread
 from anvilmq_broker.store.rows import checkpoint_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction

@@ -14,8 +14,8 @@ from anvilmq_broker.domain.jobs import execution
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import Retention, Settle, Settled, Settlement
 from anvilmq_broker.domain.state import SettleOutcome, State
-from anvilmq_broker.store.handlers.common import retention_counts
-from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
+from anvilmq_broker.store.handlers.changes import retention_counts
+from anvilmq_broker.store.handlers.changes.saving import ChangeBuffer
 from anvilmq_broker.store.handlers.durable import failures, holds
 from anvilmq_broker.store.handlers.durable.suspensions import Suspensions
 from anvilmq_broker.store.handlers.groups import gate

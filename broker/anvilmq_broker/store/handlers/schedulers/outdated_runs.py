@@ -12,7 +12,7 @@ from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import FinishReason
-from anvilmq_broker.store.handlers.managing.retry_plans import Plan
+from anvilmq_broker.store.handlers.retries.retry_plans import Plan
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.rows import template_rows
 from anvilmq_broker.store.transaction import Transaction

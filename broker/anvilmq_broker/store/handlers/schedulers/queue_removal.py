@@ -12,7 +12,7 @@ from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.admin import BulkBatch, BulkCursor, BulkResult
 from anvilmq_broker.store import schema
-from anvilmq_broker.store.handlers.managing import bulk_actions
+from anvilmq_broker.store.handlers.bulk import bulk_actions
 from anvilmq_broker.store.handlers.schedulers import definitions
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows import scheduler_rows

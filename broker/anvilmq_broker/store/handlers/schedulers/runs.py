@@ -22,7 +22,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.flows import flows, rendering
-from anvilmq_broker.store.handlers.managing import cancellations
+from anvilmq_broker.store.handlers.stopping import cancellations
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows.definition_scopes import RunInputs
 from anvilmq_broker.store.rows.periods import Periods

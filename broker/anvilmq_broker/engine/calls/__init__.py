@@ -1,0 +1,1 @@
+"""Holds back, splits and resumes the calls that cannot finish at once."""

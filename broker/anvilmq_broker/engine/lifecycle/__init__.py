@@ -1,0 +1,1 @@
+"""Takes the engine through elections, restores, maintenance and planned restarts."""

@@ -1,0 +1,1 @@
+"""Records the engine's metrics, log events and recent activity."""

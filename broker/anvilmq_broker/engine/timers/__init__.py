@@ -1,0 +1,1 @@
+"""Decides when jobs expire, schedulers fire and old rows are deleted."""

@@ -1,0 +1,1 @@
+"""Tracks workers and their leases, and assigns jobs to them."""

@@ -1,0 +1,1 @@
+"""Saves changed jobs, and updates the rows that refer to them."""

@@ -1,0 +1,1 @@
+"""Approves, edits and promotes waiting jobs, and pauses and limits groups."""

@@ -1,0 +1,1 @@
+"""Deletes jobs, and keeps what the event log still needs from them."""

@@ -1,1 +1,0 @@
-"""Cancels, retries, edits and deletes existing jobs on request."""

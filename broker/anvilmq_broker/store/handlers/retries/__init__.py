@@ -1,0 +1,1 @@
+"""Plans, checks and applies the retries and redrives of finished jobs."""

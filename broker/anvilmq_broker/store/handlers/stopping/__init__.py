@@ -1,0 +1,1 @@
+"""Ends jobs early, because of a cancellation or a time limit."""

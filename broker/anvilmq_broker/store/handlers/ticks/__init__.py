@@ -1,0 +1,1 @@
+"""Relates runs to the ticks of their schedulers, and warns if one may repeat a tick's work."""

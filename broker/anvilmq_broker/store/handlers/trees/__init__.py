@@ -1,0 +1,1 @@
+"""Loads and measures the trees that jobs form."""
