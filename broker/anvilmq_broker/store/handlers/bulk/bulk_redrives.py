@@ -16,10 +16,10 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import BulkBatch, BulkResult, RedriveJob, RedrivenJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.store.handlers.bulk import bulk_selection
-from anvilmq_broker.store.handlers.bulk.bulk_selection import HANDLED, Selection
+from anvilmq_broker.store.handlers.bulk.bulk_selection import Selection
 from anvilmq_broker.store.handlers.groups import overtaken_jobs
-from anvilmq_broker.store.handlers.retries import redrives, retried_ticks
+from anvilmq_broker.store.handlers.retries import handled_failures, redrives, retried_ticks
+from anvilmq_broker.store.handlers.retries.handled_failures import HANDLED
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.transaction import Transaction
@@ -93,8 +93,8 @@ def _find_compensated(
         return {}
     distinct = {job.number: job for job in failed_jobs.values()}
     current = retried_ticks.without_superseded(tx, list(distinct.values()))
-    unhandled = bulk_selection.without_handled(tx, current)
-    resumable = bulk_selection.without_compensated(tx, command, unhandled)
+    unhandled = handled_failures.without_handled(tx, current)
+    resumable = handled_failures.without_compensated(tx, command, unhandled)
     skipped = {job.number for job in unhandled} - {job.number for job in resumable}
     return {letter: job for letter, job in failed_jobs.items() if job.number in skipped}
 

@@ -20,9 +20,10 @@ from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.handlers.bulk import bulk_selection
-from anvilmq_broker.store.handlers.bulk.bulk_selection import HANDLED, Selection
+from anvilmq_broker.store.handlers.bulk.bulk_selection import Selection
 from anvilmq_broker.store.handlers.groups import overtaken_jobs
 from anvilmq_broker.store.handlers.retries import (
+    handled_failures,
     planned_steps,
     retried_ticks,
     retries,
@@ -30,6 +31,7 @@ from anvilmq_broker.store.handlers.retries import (
     retry_plans,
 )
 from anvilmq_broker.store.handlers.retries.graph_retries import Reset, StoredGraph
+from anvilmq_broker.store.handlers.retries.handled_failures import HANDLED
 from anvilmq_broker.store.handlers.retries.retry_plans import Plan
 from anvilmq_broker.store.handlers.ticks import run_dates
 from anvilmq_broker.store.handlers.trees.ancestry import Ancestry
@@ -46,8 +48,8 @@ def retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) -
     """Retry the selected jobs, unless their failures were handled, compensated or superseded."""
     refusals = retried_ticks.refusals(tx, selection.matches)
     current = [job for job in selection.matches if job.number not in refusals]
-    unhandled = bulk_selection.without_handled(tx, current)
-    chosen = bulk_selection.without_compensated(tx, command, unhandled)
+    unhandled = handled_failures.without_handled(tx, current)
+    chosen = handled_failures.without_compensated(tx, command, unhandled)
     to_plan = _without_planned(tx, command, selection, chosen) if command.dry_run else chosen
     if to_plan:
         result, effects = _retry(tx, command, selection._replace(matches=to_plan))
@@ -367,5 +369,5 @@ def _retryable(
         job for job in jobs if bulk_selection.matches(command, job, selection.start, tx.now_ms)
     ]
     current = retried_ticks.without_superseded(tx, matching)
-    unhandled = bulk_selection.without_handled(tx, current)
-    return bulk_selection.without_compensated(tx, command, unhandled)
+    unhandled = handled_failures.without_handled(tx, current)
+    return handled_failures.without_compensated(tx, command, unhandled)

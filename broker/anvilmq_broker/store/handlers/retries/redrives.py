@@ -22,11 +22,11 @@ from anvilmq_broker.domain.queues.dead_letters import Chain, FailedJob
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.adding import adds, new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.bulk import bulk_selection
 from anvilmq_broker.store.handlers.controls import edits
 from anvilmq_broker.store.handlers.deleting import removals
 from anvilmq_broker.store.handlers.groups import overtaken_jobs
 from anvilmq_broker.store.handlers.retries import (
+    handled_failures,
     repeated_work,
     retried_ticks,
     retries,
@@ -123,8 +123,8 @@ def _check_for_filter(tx: Transaction, failed: Job, command: RedriveJob) -> Reje
         if command.include_overtaken:
             return None
         return retry_consent.refused_for_order(tx, [failed]).get(failed.number)
-    if not bulk_selection.without_handled(tx, [failed]):
-        return bulk_selection.HANDLED
+    if not handled_failures.without_handled(tx, [failed]):
+        return handled_failures.HANDLED
     plan = retry_plans.for_job(tx, RetryJob(failed.ref, allowed=command.allowed))
     checked = retry_plans.keep_rejections(tx, plan)
     if not command.include_overtaken:

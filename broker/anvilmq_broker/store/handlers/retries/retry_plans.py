@@ -23,13 +23,13 @@ from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, State
 from anvilmq_broker.store.handlers.adding import custom_ids
-from anvilmq_broker.store.handlers.bulk import bulk_selection
 from anvilmq_broker.store.handlers.changes import receipts, reservations
 from anvilmq_broker.store.handlers.deleting import removals
 from anvilmq_broker.store.handlers.durable import calls, failures
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.retries import (
     done_steps,
+    handled_failures,
     repeated_work,
     retried_ticks,
     retry_slots,
@@ -441,4 +441,4 @@ def later_steps(tx: Transaction, plan: Plan) -> tuple[str, ...]:
     losing_saved_steps: set[int] = set()
     for reset in plan.chosen:
         losing_saved_steps.update(reset.restarted, (job.number for job in reset.removed))
-    return bulk_selection.later_steps(tx, jobs, losing_saved_steps)
+    return handled_failures.later_steps(tx, jobs, losing_saved_steps)
