@@ -17,7 +17,7 @@ from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.adding import AddJobs, NewJob
 from anvilmq_broker.domain.messages.attempts import Settle
 from anvilmq_broker.domain.messages.flows import AddFlows, NewNode
-from anvilmq_broker.domain.messages.graphs import Step, StepKind
+from anvilmq_broker.domain.messages.graphs import StepKind, StepOptions
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import Prune
 from anvilmq_broker.domain.state import State
@@ -80,10 +80,10 @@ def _run_once(options: argparse.Namespace, kept: int) -> dict[str, float]:
 def _waiting_run() -> list[NewNode]:
     items = json.dumps(list(range(_ITEMS_PER_RUN))).encode()
     steps = {
-        "load": Step(StepKind.FOR_EACH, for_each=items),
-        "approve": Step(StepKind.SIGNAL, depends_on=("load",)),
+        "load": StepOptions(StepKind.FOR_EACH, for_each=items),
+        "approve": StepOptions(StepKind.SIGNAL, depends_on=("load",)),
     }
-    nodes = [NewNode(NewJob(storage.QUEUE, "run", b""), step=Step(StepKind.ROOT))]
+    nodes = [NewNode(NewJob(storage.QUEUE, "run", b""), step=StepOptions(StepKind.ROOT))]
     nodes += [
         NewNode(NewJob(storage.QUEUE, name, b"{}"), 0, name, step=step)
         for name, step in steps.items()

@@ -66,8 +66,10 @@ def fail_to_upgrade(location):
         steps = load(dialect)
         return (
             *steps,
-            migrations.Step(len(steps) + 1, "valid", ("ALTER TABLE jobs RENAME name TO title",)),
-            migrations.Step(len(steps) + 2, "faulty", ("UPDATE queues SET name = NULL",)),
+            migrations.Migration(
+                len(steps) + 1, "valid", ("ALTER TABLE jobs RENAME name TO title",)
+            ),
+            migrations.Migration(len(steps) + 2, "faulty", ("UPDATE queues SET name = NULL",)),
         )
 
     store = SqlStore(history_writer.open_database(location), rng=SeededRandom())

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain.events import Run
+from anvilmq_broker.domain.events import EventSeries
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.events import EventFilter
 from anvilmq_broker.domain.queues import queue_scope
 
 
-def may_match(run: Run, wanted: EventFilter) -> bool:
+def may_match(run: EventSeries, wanted: EventFilter) -> bool:
     """Return whether any of these events can match the filter.
 
     The filter's flow and scheduler are not checked, because that needs a database lookup.

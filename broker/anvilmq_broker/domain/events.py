@@ -47,7 +47,7 @@ class Kind(IntEnum):
     SCHEDULER_CHANGED = 26
 
 
-class Run(msgspec.Struct, array_like=True):
+class EventSeries(msgspec.Struct, array_like=True):
     """Consecutive events that differ only in their job. Fields that do not apply are zero or empty.
 
     Attributes:
@@ -77,12 +77,12 @@ class Run(msgspec.Struct, array_like=True):
 
 
 class Log:
-    """Collects a transaction's events in order, merging similar consecutive ones into one `Run`."""
+    """Collects a transaction's events in order, merging similar consecutive ones into a series."""
 
     __slots__ = ("_last", "count", "runs")
 
     def __init__(self) -> None:
-        self.runs: list[Run] = []
+        self.runs: list[EventSeries] = []
         self.count = 0
         self._last: tuple[object, ...] = ()
 
@@ -103,7 +103,7 @@ class Log:
         error: tuple[str, str] | None = None,
         links: Links | None = None,
     ) -> None:
-        """Append one event. See `Run` for the fields."""
+        """Append one event. See `EventSeries` for the fields."""
         self.add_run(
             kind, queue, name, state, previous_state, [number, created_ms, attempt], worker_id, finish_reason, due_at_ms,
             matched_by, error, links,
@@ -142,7 +142,7 @@ class Log:
             self.runs[-1].jobs += jobs
             return
         self._last = signature
-        run = Run(
+        run = EventSeries(
             kind,
             queue,
             name,
@@ -160,7 +160,7 @@ class Log:
             self._last = ()
         self.runs.append(run)
 
-    def add_single(self, run: Run) -> None:
+    def add_single(self, run: EventSeries) -> None:
         """Append one event that is never merged with its neighbours."""
         self.count += 1
         self._last = ()
@@ -177,7 +177,7 @@ class Log:
     ) -> None:
         """Append a scheduler event. `job` is the number and creation time of the created job."""
         self.add_single(
-            Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms)
+            EventSeries(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms)
         )
 
     def add_control(
@@ -186,7 +186,7 @@ class Log:
         """Append an event about a queue or group. `job` is the number and creation time of the job
         that caused it.
         """
-        self.add_single(Run(kind, queue, "", 0, 0, [*job, 0], group_id=group_id))
+        self.add_single(EventSeries(kind, queue, "", 0, 0, [*job, 0], group_id=group_id))
 
     def mark(self) -> tuple[int, int, int]:
         """Return a savepoint that can be passed to `reset`."""

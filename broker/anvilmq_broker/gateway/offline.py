@@ -44,7 +44,7 @@ def render_template(message: FlowTemplate, parameters_json: str, at_ms: int) -> 
     parameters_json = parse_parameters(parameters_json, "parameters_json")
     nodes = _unwrap(
         template.render(
-            stored, parameters_json, template.Run(template.DRY_RUN, at_ms), store_limits.NONE
+            stored, parameters_json, template.RunValues(template.DRY_RUN, at_ms), store_limits.NONE
         )
     )
     return template_tree_message([graph.to_source(node) for node in nodes])
@@ -62,7 +62,9 @@ def check_scheduler(message: Scheduler) -> None:
     spec = parse_scheduler(message, Limits())
     _unwrap(mistakes.check(spec))
     if (target := spec.flow) is not None:
-        parameters = template.target_parameters(target, template.Run(template.DRY_RUN, 0).after(0))
+        parameters = template.target_parameters(
+            target, template.RunValues(template.DRY_RUN, 0).after(0)
+        )
         if isinstance(parameters, Rejection):
             raise Rejected(replace(parameters, message=f"scheduler.spec.flow.{parameters.message}"))
 

@@ -8,9 +8,9 @@ from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS
 from anvilmq_broker.domain.jobs.job import (
     CLEANING,
     CLEANUP,
+    CONTROL_NODE,
     HELD,
     IN_GRAPH,
-    JOBLESS,
     OWNER,
     UNRESOLVED,
 )
@@ -87,7 +87,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FLAG_DURABLE": DURABLE,
     "FLAG_IN_GRAPH": IN_GRAPH << GRAPH_SHIFT,
     "FLAG_HELD": HELD << GRAPH_SHIFT,
-    "FLAG_JOBLESS": JOBLESS << GRAPH_SHIFT,
+    "FLAG_CONTROL_NODE": CONTROL_NODE << GRAPH_SHIFT,
     "FLAG_CLEANING": CLEANING << GRAPH_SHIFT,
     "FLAG_CLEANUP": CLEANUP << GRAPH_SHIFT,
     "FLAG_OWNER": OWNER << GRAPH_SHIFT,

@@ -133,7 +133,7 @@ def _is_unsettled(job: types_pb2.Job) -> bool:
     """Return whether a job may still have a pod, because it has started and no worker has completed
     it.
 
-    A jobless node, such as a loop, never has a pod of its own.
+    A control node, such as a loop, never has a pod of its own.
     """
     # A runner completes a job only after all of its pods have stopped. A user can also mark a step
     # as done, which sets `finish_message` and may leave its pod running.

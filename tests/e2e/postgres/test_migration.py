@@ -280,7 +280,7 @@ def test_table_from_a_future_schema_is_copied(stores, monkeypatch, tmp_path):
     def with_new_table(dialect, load=migrations.load):
         steps, integer = load(dialect), "INTEGER" if dialect == "sqlite" else "bigint"
         sql = f'CREATE TABLE added (job_id {integer} REFERENCES jobs (id), "order" {integer})'
-        return [*steps, migrations.Step(len(steps) + 1, "added", (sql,))]
+        return [*steps, migrations.Migration(len(steps) + 1, "added", (sql,))]
 
     monkeypatch.setattr(migrations, "load", with_new_table)
     with stores.open("libsql") as driver:

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.errors import Corrupt, StartupError, StorageFull, Sto
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.conversions import paging
 from anvilmq_broker.store.db.libsql import drivers
-from anvilmq_broker.store.db.migrations import Step
+from anvilmq_broker.store.db.migrations import Migration
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
@@ -25,9 +25,9 @@ ALLOWED_IN_STEPS = {
     "anvilmq_broker.domain.schedules",
     "anvilmq_broker.domain.schedules.schedule",
 }
-FIRST = Step(1, "first", ("CREATE TABLE a (x INTEGER) STRICT", "INSERT INTO a VALUES (1)"))
-SECOND = Step(2, "second", ("ALTER TABLE a ADD COLUMN y INTEGER", "UPDATE a SET y = x + 1"))
-FAILING = Step(
+FIRST = Migration(1, "first", ("CREATE TABLE a (x INTEGER) STRICT", "INSERT INTO a VALUES (1)"))
+SECOND = Migration(2, "second", ("ALTER TABLE a ADD COLUMN y INTEGER", "UPDATE a SET y = x + 1"))
+FAILING = Migration(
     3,
     "failing",
     ("UPDATE a SET y = 7", "CREATE TABLE b (x INTEGER)", "INSERT INTO a VALUES ('no', 'number')"),
@@ -111,7 +111,7 @@ def test_only_a_fault_of_the_migration_is_blamed_on_it(connection: Connection, e
     database = SqliteDatabase(connection)
     migrations.migrate(database, [FIRST])
     with pytest.raises(reported):
-        migrations.migrate(database, [FIRST, SECOND, Step(3, "failing", (), fail)])
+        migrations.migrate(database, [FIRST, SECOND, Migration(3, "failing", (), fail)])
     assert database.schema_version() == 1
 
 
@@ -153,7 +153,7 @@ def test_python_step_runs_after_the_sql_and_sees_every_row_once(connection: Conn
 
     create = "CREATE TABLE a (id INTEGER PRIMARY KEY, x INTEGER) STRICT"
     fill = "INSERT INTO a (x) VALUES (1), (2), (3), (4), (5)"
-    migrations.migrate(SqliteDatabase(connection), [Step(1, "first", (create, fill), double)])
+    migrations.migrate(SqliteDatabase(connection), [Migration(1, "first", (create, fill), double)])
     assert connection.execute("SELECT x FROM a") == [(2,), (4,), (6,), (8,), (10,)]
 
 

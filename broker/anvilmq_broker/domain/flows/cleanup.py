@@ -64,7 +64,7 @@ def _nodes_above_cleanup(
 ) -> set[int]:
     """Return the numbers of the ancestors that must wait for the unfinished `cleanup_jobs`.
 
-    Only *jobless* nodes wait. These are nodes that no worker runs, such as a graph or a loop.
+    Only control nodes wait. These are nodes that no worker runs, such as a graph or a loop.
     `jobs` lists parents before their children.
     """
     ancestors = set[int]()
@@ -73,10 +73,10 @@ def _nodes_above_cleanup(
         # this job's clean-up.
         if job.terminal or job.called:
             continue
-        is_waiting_ancestor = job.is_jobless and job.number in ancestors
+        is_waiting_ancestor = job.is_control_node and job.number in ancestors
         if job.number in cleanup_jobs or is_waiting_ancestor:
             ancestors.add(parents.get(job.number, 0))
-    return ancestors & {job.number for job in jobs if job.is_jobless}
+    return ancestors & {job.number for job in jobs if job.is_control_node}
 
 
 def _add_nodes_to_stop_before_cleanup(
@@ -84,7 +84,7 @@ def _add_nodes_to_stop_before_cleanup(
 ) -> None:
     """Add to `waiting` the cancelled nodes whose children must stop before clean-up may start.
 
-    Only *jobless* nodes are added. These are nodes that no worker runs, such as a graph or a loop.
+    Only control nodes are added. These are nodes that no worker runs, such as a graph or a loop.
 
     Args:
         waiting: The numbers of the cancelled nodes that finish only after their children.
@@ -97,10 +97,10 @@ def _add_nodes_to_stop_before_cleanup(
             precedes_cleanup = parent in waiting
         else:
             precedes_cleanup = job.flow is not None and job.flow.number in flows_with_cleanup
-        # The `pending` count of a jobless node is one more than its unfinished children.
-        is_jobless_with_children = job.is_jobless and job.pending > 1
+        # The `pending` count of a control node is one more than its unfinished children.
+        is_control_node_with_children = job.is_control_node and job.pending > 1
         # `called` means that a durable handler started this job. Such a job never delays clean-up.
-        if precedes_cleanup and is_jobless_with_children and not job.called:
+        if precedes_cleanup and is_control_node_with_children and not job.called:
             waiting.add(job.number)
 
 

@@ -44,7 +44,7 @@ class Edge(msgspec.Struct, frozen=True):
     held: bool = True
 
 
-class Step(msgspec.Struct, frozen=True):
+class ParentEffect(msgspec.Struct, frozen=True):
     """The effect on a parent when a child that it is waiting for finishes.
 
     Attributes:
@@ -199,45 +199,47 @@ def check_target(target: job.Job, command: MergeFlow) -> Rejection | None:
     )
 
 
-def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.Context) -> Step:
+def on_child_finished(
+    parent: job.Job, child: job.Job, edge: Edge, context: job.Context
+) -> ParentEffect:
     """Apply a child's outcome to the unfinished parent that waits for it (rules 5.2 and 5.3)."""
     failed = child.state is not State.COMPLETED
     if failed and edge.policy == ChildFailure.BLOCK_PARENT:
-        return Step(NOTHING, parent)
+        return ParentEffect(NOTHING, parent)
     # A requested cancellation takes precedence over the child's failure policy.
     apply_policy = failed and not parent.cancel_requested
     if apply_policy and edge.policy == ChildFailure.FAIL_PARENT:
         change = lifecycle.fail_by_child(
             parent, child.ref, _failure_message(child, edge.key), context
         )
-        return Step(ALL, change.job, change)
+        return ParentEffect(ALL, change.job, change)
     if apply_policy and edge.policy == ChildFailure.CONTINUE_PARENT:
         return dropped(parent, parent.pending - parent.is_held, context)
     return dropped(parent, 1, context)
 
 
-def dropped(parent: job.Job, children: int, context: job.Context) -> Step:
+def dropped(parent: job.Job, children: int, context: job.Context) -> ParentEffect:
     """Reduce a parent's number of pending children, and make it runnable if none remain."""
     remaining = parent.pending - children
     clears = THIS if remaining > parent.is_held else ALL
     if remaining or parent.state is not State.WAITING_CHILDREN:
-        return Step(clears, replace(parent, pending=remaining))
+        return ParentEffect(clears, replace(parent, pending=remaining))
     change = lifecycle.open_gate(parent, context)
-    return Step(clears, change.job, change)
+    return ParentEffect(clears, change.job, change)
 
 
 def on_required_child_removed(
     parent: job.Job, child: job.Job, edge: Edge, context: job.Context
-) -> Step:
+) -> ParentEffect:
     """Fail a parent whose unfinished FAIL_PARENT child is being deleted (rule 5.7)."""
     if parent.cancel_requested:
         return on_child_removed(parent, context)
     message = f"{_describe_child(child, edge.key)} was removed before it finished"
     change = lifecycle.fail_by_child(parent, child.ref, job.truncate_message(message), context)
-    return Step(ALL, change.job, change)
+    return ParentEffect(ALL, change.job, change)
 
 
-def on_child_removed(parent: job.Job, context: job.Context) -> Step:
+def on_child_removed(parent: job.Job, context: job.Context) -> ParentEffect:
     """Update a parent after a pending child and its edge have been deleted (rule 5.7)."""
     step = dropped(parent, 1, context)
     return step if step.clears.all else replace(step, clears=NOTHING)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import references, substitution
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step, StepInfo, StepKind
+from anvilmq_broker.domain.messages.graphs import Condition, RunIf, StepInfo, StepKind, StepOptions
 from anvilmq_broker.domain.rejections import invalid_field
 from anvilmq_common import references as grammar
 from anvilmq_common.references import Obstacle, Outline, Reference, SubstitutionError
@@ -248,7 +248,7 @@ def _check_comparison(when: Condition, path: str) -> None:
             )
 
 
-def step_of(node: NewNode) -> Step:
+def step_of(node: NewNode) -> StepOptions:
     """Return the step of a node that is known to be in a graph."""
     assert node.step is not None
     return node.step

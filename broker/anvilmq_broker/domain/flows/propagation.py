@@ -78,7 +78,7 @@ class JobGraph:
             if is_held == held:
                 yield self.jobs[parent], edge
 
-    def _update_parent(self, step: flow.Step, child: Job) -> None:
+    def _update_parent(self, step: flow.ParentEffect, child: Job) -> None:
         if step.clears.all:
             self.released.add(step.parent.number)
         elif step.clears.this:

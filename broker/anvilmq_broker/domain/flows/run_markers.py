@@ -12,13 +12,13 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import graph
-from anvilmq_broker.domain.flows.template import DRY_RUN, Run, with_digest
+from anvilmq_broker.domain.flows.template import DRY_RUN, RunValues, with_digest
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import Step
+from anvilmq_broker.domain.messages.graphs import StepOptions
 
 
-def mark(run: Run, *inputs: object) -> Run:
+def mark(run: RunValues, *inputs: object) -> RunValues:
     """Return a copy of `run` with markers in place of its ID and times.
 
     `inputs` are the other values that go into the rendered template. An input cannot contain its
@@ -36,7 +36,7 @@ def mark(run: Run, *inputs: object) -> Run:
     return replace(run, id=run_id, time=time, previous_time=previous_time)
 
 
-def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
+def fill(nodes: list[NewNode], marked: RunValues, run: RunValues) -> list[NewNode]:
     """Replace the markers in nodes that were rendered for `marked` with the values of `run`."""
     replacements = {marked.id: run.id, marked.time: run.values()["run.time"]}
     if run.previous_time:
@@ -55,7 +55,7 @@ def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
             data = data.replace(marker.encode(), value.encode())
         return data
 
-    def fill_step(node: NewNode) -> Step | None:
+    def fill_step(node: NewNode) -> StepOptions | None:
         if node.step is None:
             return None
         filled = {

@@ -28,7 +28,7 @@ from anvilmq_broker.domain.jobs.job import (
 from anvilmq_broker.domain.jobs.transitions import finish
 from anvilmq_broker.domain.messages.approvals import DEFAULT_REJECT_REASON
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step, StepKind
+from anvilmq_broker.domain.messages.graphs import Condition, RunIf, StepKind, StepOptions
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_common.jobs import MAX_RESULT_BYTES, UNAVAILABLE
 from anvilmq_common.references import Reference, SubstitutionError
@@ -116,7 +116,7 @@ class Outcome(NamedTuple):
 
 
 def skip_for_dependencies(
-    job: Job, step: Step, dependencies: Sequence[Outcome], now_ms: int
+    job: Job, step: StepOptions, dependencies: Sequence[Outcome], now_ms: int
 ) -> Change | None:
     """Skip a step if the outcomes of its dependencies do not let it run."""
     if step.cleanup:
@@ -152,7 +152,7 @@ def skip_for_dependencies(
     )
 
 
-def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Outcome | None:
+def _undecided_by(step: StepOptions, when: Condition, missing: Sequence[Outcome]) -> Outcome | None:
     """Return the first dependency whose missing result makes `step`'s condition an error.
 
     `missing` lists the dependencies that did not complete. The caller fails `step` if a dependency
@@ -295,7 +295,7 @@ def _is_comparable(text: bytes, options: Sequence[str]) -> bool:
     return not {kind(text), b"n"}.isdisjoint(kind(option.encode()) for option in options)
 
 
-def items_of(step: Step, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
+def items_of(step: StepOptions, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
     """Return the items of a FOR_EACH step. Raise SubstitutionError if they are not an array."""
     try:
         return _decode_items(references.resolve(step.for_each, sources, MAX_INPUT_BYTES))

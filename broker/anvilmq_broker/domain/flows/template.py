@@ -86,7 +86,7 @@ class Upserted(msgspec.Struct, frozen=True):
     after: Template
 
 
-class Run(msgspec.Struct, frozen=True):
+class RunValues(msgspec.Struct, frozen=True):
     """The source of the `$(run.*)` placeholders. `id` is the flow ID, and `zone` is the time zone
     for `run.date`.
     """
@@ -109,7 +109,7 @@ class Run(msgspec.Struct, frozen=True):
         values["run.previousDate"] = self.previous_date
         return values
 
-    def after(self, previous_ms: int | None, zone: str = "") -> Run:
+    def after(self, previous_ms: int | None, zone: str = "") -> RunValues:
         """Return the run with the time and date of its previous tick, if it has one.
 
         `zone` gives that tick its date. After an edit, it can differ from the run's own.
@@ -120,7 +120,7 @@ class Run(msgspec.Struct, frozen=True):
         date = known_date(previous_ms, zone) or ""
         return replace(self, previous_time=time, previous_date=date)
 
-    def like(self, source: RunSource) -> Run:
+    def like(self, source: RunSource) -> RunValues:
         """Return the run with the previous tick that a stored run has."""
         return replace(self, previous_time=source.previous_time, previous_date=source.previous_date)
 
@@ -134,7 +134,7 @@ class Run(msgspec.Struct, frozen=True):
 def known_date(at_ms: int, zone: str) -> str | None:
     """Return the value of `run.date`, or None if the time zone no longer exists."""
     try:
-        return Run("", at_ms, zone).date()
+        return RunValues("", at_ms, zone).date()
     except localtime.UnknownZone:
         return None
 
@@ -366,7 +366,7 @@ def describe_version(name: str, current: Template | None, required: str) -> str:
     return f"the run requires version {required!r} of template {name!r}, which has {actual}"
 
 
-def target_parameters(target: FlowTarget, run: Run) -> str | Rejection:
+def target_parameters(target: FlowTarget, run: RunValues) -> str | Rejection:
     """Return a scheduler's flow parameters with the `$(run.*)` placeholders substituted."""
     try:
         document = (target.parameters_json or "{}").encode()
@@ -388,7 +388,7 @@ def check_target(target: FlowTarget, find: Callable[[str], Template | None]) -> 
     template = find(target.template)
     if template is None:
         return rejections.template_not_found(target.template, "scheduler.spec.flow.template")
-    sample = Run(DRY_RUN, 0).after(0)
+    sample = RunValues(DRY_RUN, 0).after(0)
     given = target_parameters(target, sample)
     if isinstance(given, Rejection):
         return replace(given, field="scheduler.spec.flow.parameters_json")
@@ -399,7 +399,7 @@ def check_target(target: FlowTarget, find: Callable[[str], Template | None]) -> 
 def render(
     template: Template,
     parameters_json: str,
-    run: Run,
+    run: RunValues,
     bounds: limits.Limits,
     headers: Mapping[str, str] | None = None,
 ) -> list[NewNode] | Rejection:
@@ -451,7 +451,7 @@ def render(
 
 
 def limit_for_run(
-    spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run
+    spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: RunValues
 ) -> RunLimit | Rejection:
     """Render a template's concurrency limit for an existing run, whose parameters are `given`.
 

@@ -20,7 +20,7 @@ NextPosition = Callable[[], int]
 
 def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
     """Return a rejection if the update cannot be applied to the job."""
-    if job.is_jobless:
+    if job.is_control_node:
         return rejections.job_state(
             job, "jobs that a worker runs, but the broker completes this node of a graph"
         )

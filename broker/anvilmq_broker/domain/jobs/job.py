@@ -37,7 +37,7 @@ HELD: Final = 2
 """The graph decides when the job proceeds. The hold counts as one pending child, so real children
 cannot end it.
 """
-JOBLESS: Final = 4
+CONTROL_NODE: Final = 4
 """The broker completes this node. It stays held until then, so it is never delivered."""
 UNRESOLVED: Final = 8
 """The results or the item that the node refers to have not been applied yet."""
@@ -264,16 +264,18 @@ class Job(msgspec.Struct, frozen=True):
         return bool(self.graph_flags) and (self.level == 1 or self.called)
 
     @property
-    def is_jobless(self) -> bool:
+    def is_control_node(self) -> bool:
         """Whether this is a node of a graph that the broker completes without a worker."""
-        return bool(self.graph_flags & JOBLESS)
+        return bool(self.graph_flags & CONTROL_NODE)
 
     @property
     def is_stopping(self) -> bool:
         """Whether this node without a job was cancelled or timed out, and is waiting for the
         clean-up below it.
         """
-        return self.is_jobless and not self.terminal and (self.cancel_requested or self.timed_out)
+        return (
+            self.is_control_node and not self.terminal and (self.cancel_requested or self.timed_out)
+        )
 
     @property
     def is_unopened(self) -> bool:

@@ -75,7 +75,7 @@ def expire(job: Job, now_ms: int) -> Change | None:
     """
     if job.terminal or not has_expired(job.starts, job.expires_at_ms, now_ms):
         return None
-    if job.is_jobless:
+    if job.is_control_node:
         timed_out = replace(job, finish_message="no signal arrived before the timeout")
         return Change(
             job,
@@ -95,7 +95,7 @@ def cancel(job: Job, reason: str, now_ms: int, caused_by: JobRef | None = None) 
         caused_by: The scheduled run that replaces this job, which makes the finish reason REPLACED
             (rule 6.6).
     """
-    if job.terminal or (job.cancel_requested and not job.compensates and not job.is_jobless):
+    if job.terminal or (job.cancel_requested and not job.compensates and not job.is_control_node):
         return None
     with_reason = replace(job, finish_message=reason, caused_by=caused_by, compensates=False)
     if job.state is State.ACTIVE:

@@ -122,7 +122,7 @@ def record(job: Job, body: Body, node: Node | None = None) -> JobRecord:
         caused_by=job.caused_by,
         node=node,
         pending_children=job.pending - job.is_held,
-        jobless=job.is_jobless,
+        is_control_node=job.is_control_node,
         deduplication_id=job.deduplication.id if job.deduplication else "",
         custom_id=job.custom_id,
     )

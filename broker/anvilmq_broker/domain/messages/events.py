@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from anvilmq_broker.domain.events import Run
+from anvilmq_broker.domain.events import EventSeries
 from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
@@ -39,7 +39,7 @@ class EventRecord(msgspec.Struct, array_like=True, gc=False):
     position: Position
     job: JobRef | None
     attempt: int
-    details: Run
+    details: EventSeries
     result: bytes | None = None
     result_content_type: str = ""
     custom_id: str = ""

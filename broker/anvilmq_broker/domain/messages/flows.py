@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.attempts import (
     ErrorInfo,
 )
 from anvilmq_broker.domain.messages.common import Confirmation, JobRef, LeaseRef, Value
-from anvilmq_broker.domain.messages.graphs import Step, StepInfo
+from anvilmq_broker.domain.messages.graphs import StepInfo, StepOptions
 from anvilmq_broker.domain.messages.jobs import (
     JobRecord,
     RetryJob,
@@ -33,7 +33,7 @@ class NewNode(Value, frozen=True, gc=False):
     parent: int = -1
     key: str = ""
     on_failure: ChildFailure = ChildFailure.IGNORE
-    step: Step | None = None
+    step: StepOptions | None = None
 
 
 class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
@@ -168,7 +168,7 @@ class PlannedStep(Value, frozen=True):
     path: str
     name: str
     state: State
-    jobless: bool
+    is_control_node: bool
     done: bool
     removed: bool
     can_be_done: bool

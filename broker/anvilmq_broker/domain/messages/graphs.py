@@ -120,7 +120,7 @@ class RunLimit(Value, frozen=True):
         return self.timeout_ms or default_ms
 
 
-class Step(Value, frozen=True):
+class StepOptions(Value, frozen=True):
     """The options of a step. The node's key is the step's name, and the job of a FOR_EACH step
     describes its items.
 

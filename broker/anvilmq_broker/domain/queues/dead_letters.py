@@ -94,7 +94,7 @@ class Letter(Value, frozen=True):
 
 def applies(job: Job, settings: QueueSettings) -> bool:
     """Return whether the queue adds a dead letter for a job that has finished in this way."""
-    if job.is_jobless or not (settings.dead_letter_queue or settings.dead_letter_job):
+    if job.is_control_node or not (settings.dead_letter_queue or settings.dead_letter_job):
         return False
     return job.state is State.FAILED or (
         settings.dead_letter_expired and job.finish_reason == FinishReason.EXPIRED

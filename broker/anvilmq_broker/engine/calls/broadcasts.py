@@ -24,7 +24,7 @@ _ITEM_BYTES: Final = 256
 Responses = list[tuple[Peer, int, BroadcastPage]]
 
 
-class _Entry(NamedTuple):
+class _Broadcast(NamedTuple):
     number: int
     at_ms: float
     size: int
@@ -36,7 +36,7 @@ class Broadcasts:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._log: deque[_Entry] = deque()
+        self._log: deque[_Broadcast] = deque()
         self._bytes = 0
         # Cursors from before a restart precede the new log.
         self._last = clock.wall_ms() * 1_000 + 1
@@ -57,7 +57,7 @@ class Broadcasts:
         )
         self._last += 1
         self._bytes += size
-        self._log.append(_Entry(self._last, self._clock.monotonic_ms(), size, broadcast))
+        self._log.append(_Broadcast(self._last, self._clock.monotonic_ms(), size, broadcast))
         self._trim()
         polls = self.waiting.get(broadcast.topic, {})
         readers = [key for key, (_, _, query) in polls.items() if _matches(broadcast, query)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.event_filters import may_match
-from anvilmq_broker.domain.events import Run
+from anvilmq_broker.domain.events import EventSeries
 from anvilmq_broker.domain.messages.events import EventPage, Position, ReadEvents
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.calls.waits import CallKey
@@ -39,7 +39,7 @@ class EventPolls:
     def pop_overdue(self, now_ms: float) -> list[Poll]:
         return [self.waiting.pop(key) for key in self._deadlines.pop_due(now_ms, len(self.waiting))]
 
-    def pop_matching(self, runs: list[Run], end: Position) -> list[Poll]:
+    def pop_matching(self, runs: list[EventSeries], end: Position) -> list[Poll]:
         """Return the waiting queries that may match a commit's events. Advance the other queries'
         cursors past them.
         """

@@ -17,9 +17,9 @@ from anvilmq_broker.domain.messages.graphs import (
     MAX_COMPARISONS,
     Condition,
     RunIf,
-    Step,
     StepInfo,
     StepKind,
+    StepOptions,
     TemplateCall,
 )
 from anvilmq_broker.gateway import limits, validate
@@ -89,7 +89,7 @@ def parse_graph(
         match_key_only=message.match_key_only,
         policy=message.policy if message.HasField("policy") else None,
     )
-    options = Step(
+    options = StepOptions(
         StepKind.ROOT,
         timeout_ms=validate.duration(message.timeout_ms, f"{path}.timeout_ms"),
         cleanup_steps=len(message.finally_steps),
@@ -117,7 +117,9 @@ def parse_template_call(message: types_pb2.TemplateRef, path: str, key: str) -> 
     call = TemplateCall(validate.queue(message.name, f"{path}.name"))
     data = parse_parameters(message.parameters_json, f"{path}.parameters_json").encode()
     return NewNode(
-        NewJob("", call.name, data=data), key=key, step=Step(StepKind.TEMPLATE, template=call)
+        NewJob("", call.name, data=data),
+        key=key,
+        step=StepOptions(StepKind.TEMPLATE, template=call),
     )
 
 
@@ -175,10 +177,10 @@ def _parse_step(
     if message.HasField("template"):
         node = parse_template_call(message.template, f"{path}.template", message.name)
     elif is_signal:
-        node = NewNode(NewJob("", message.name), step=Step(StepKind.SIGNAL))
+        node = NewNode(NewJob("", message.name), step=StepOptions(StepKind.SIGNAL))
     else:
-        node = NewNode(_read(message.job, f"{path}.job", read_job), step=Step(StepKind.JOB))
-    step = Step(
+        node = NewNode(_read(message.job, f"{path}.job", read_job), step=StepOptions(StepKind.JOB))
+    step = StepOptions(
         StepKind.FOR_EACH if for_each else graph.step_of(node).kind,
         tuple(message.depends_on),
         RunIf(message.run_if or RunIf.SUCCEEDED),

@@ -171,7 +171,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
     if record.node is not None:
         _set_flow_fields(message, record.node)
         message.pending_children = record.pending_children
-        message.jobless = record.jobless
+        message.jobless = record.is_control_node
         message.waiting_approvals = record.waiting_approvals
     if full:
         _set_full_view_fields(message, record)

@@ -249,7 +249,7 @@ def _summary_message(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
         started_at_ms=summary.started_at_ms,
         finished_at_ms=root.finished_at_ms,
         counts=counts_message(summary.counts),
-        is_graph=summary.root.jobless,
+        is_graph=summary.root.is_control_node,
         waiting_approvals=root.waiting_approvals,
         template=summary.template,
         parameters=summary.parameters,

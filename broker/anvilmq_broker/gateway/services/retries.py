@@ -82,7 +82,7 @@ def _step_message(step: PlannedStep) -> flow_pb.PlannedStep:
         path=step.path,
         name=step.name,
         state=proto_enum(step.state),
-        jobless=step.jobless,
+        jobless=step.is_control_node,
         done=step.done,
         removed=step.removed,
         can_be_done=step.can_be_done,

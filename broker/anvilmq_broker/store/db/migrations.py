@@ -37,7 +37,7 @@ _EXTRA_STATEMENTS: Final = {
 """Statements that run in the transaction of a released migration, whose file must not change."""
 
 
-class Step(msgspec.Struct, frozen=True):
+class Migration(msgspec.Struct, frozen=True):
     """One migration. `convert` is its Python step, if it has one."""
 
     version: int
@@ -47,11 +47,11 @@ class Step(msgspec.Struct, frozen=True):
 
 
 @functools.cache
-def load(dialect: str) -> tuple[Step, ...]:
+def load(dialect: str) -> tuple[Migration, ...]:
     """Return the migrations for "sqlite" or "postgres" in order."""
     directory = resources.files("anvilmq_broker.store.db") / dialect / "migrations"
     steps = [
-        Step(
+        Migration(
             int(match[1]),
             file.name,
             _statements(int(match[1]), file.read_text("utf-8")),
@@ -100,7 +100,7 @@ def table_names(dialect: str) -> list[str]:
     ]
 
 
-def migrate(db: Database, steps: Sequence[Step]) -> int:
+def migrate(db: Database, steps: Sequence[Migration]) -> int:
     """Apply all pending migrations or none of them, and return the resulting schema version.
 
     Raises:
@@ -124,7 +124,7 @@ def migrate(db: Database, steps: Sequence[Step]) -> int:
     return latest
 
 
-def _apply(db: Database, step: Step, stored_version: int) -> None:
+def _apply(db: Database, step: Migration, stored_version: int) -> None:
     try:
         for statement in step.statements:
             db.execute(statement)

@@ -137,7 +137,7 @@ def _locate(
     while (node := jobs[number].node) and node.parents:
         keys.append(node.key)
         number = node.parents[0].number
-        may_be_item = jobs[number].jobless and node.key.isdecimal() and len(keys) > 1
+        may_be_item = jobs[number].is_control_node and node.key.isdecimal() and len(keys) > 1
         if not item and may_be_item and int(node.key) < len(items(number)):
             item = bytes(items(number)[int(node.key)])[: graph_queries.ITEM_BYTES]
     return ".".join(reversed(keys)), item.decode(errors="ignore")

@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.event_filters import may_match
-from anvilmq_broker.domain.events import Kind, Run
+from anvilmq_broker.domain.events import EventSeries, Kind
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.events import (
     EventFilter,
@@ -26,7 +26,7 @@ MAX_SCANNED: Final = 1_000
 MAX_PAYLOAD_BYTES: Final = 512 << 10
 """A page ends once its results, progress values and errors reach this size."""
 
-unpack_runs: Final = msgspec.msgpack.Decoder(list[Run]).decode
+unpack_runs: Final = msgspec.msgpack.Decoder(list[EventSeries]).decode
 
 
 def seek(cache: Cache, db: Database, query: SeekEvents) -> EventPage:
@@ -103,7 +103,7 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
     """Return the next events that match by queue, kind and job, and where the scan stopped.
 
     The log has one row per commit. To save space, a row packs consecutive events that differ only
-    in their job into one `Run`, which is unrelated to the run of a flow.
+    in their job into one `EventSeries`, which is unrelated to the run of a flow.
     """
     records: list[EventRecord] = []
     position = after

@@ -48,8 +48,8 @@ def explain(db: Database, job: Job) -> Wait | None:
             until_at_ms=job.expires_at_ms,
             steps=(name,),
         )
-    # A jobless node is one that no worker runs. Here, that is a loop or a nested graph.
-    waits_for_children = info.kind is StepKind.ROOT or (job.is_jobless and job.started_at_ms)
+    # A control node is one that no worker runs. Here, that is a loop or a nested graph.
+    waits_for_children = info.kind is StepKind.ROOT or (job.is_control_node and job.started_at_ms)
     if waits_for_children:
         return _wait_for_own_steps(db, job)
     return _wait_for_steps(db, job, _prerequisites(db, job, is_cleanup=info.cleanup))
@@ -86,8 +86,7 @@ def _prerequisites(db: Database, job: Job, *, is_cleanup: bool) -> list[Outcome]
 def _wait_for_steps(db: Database, job: Job, steps: list[Outcome]) -> Wait:
     """Describe a node's wait for the unfinished steps among `steps`.
 
-    The node's expiry time is reported as the wait's deadline only if the node is jobless, which
-    means that no worker runs it.
+    The node's expiry time is reported as the wait's deadline only for a control node.
     """
     unfinished = [step for step in steps if step.unfinished]
     first_unfinished = None
@@ -98,7 +97,7 @@ def _wait_for_steps(db: Database, job: Job, steps: list[Outcome]) -> Wait:
         WaitReason.STEPS,
         first_unfinished,
         since_at_ms=job.created_ms,
-        until_at_ms=job.expires_at_ms if job.is_jobless else 0,
+        until_at_ms=job.expires_at_ms if job.is_control_node else 0,
         pending_children=len(unfinished),
         steps=tuple(step.name for step in unfinished[:_MAX_NAMES]),
     )

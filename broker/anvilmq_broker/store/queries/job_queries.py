@@ -121,7 +121,7 @@ def _describe(
     if query.full:
         rules = cache.queues[job.queue].rules
         record = view.full_record(job, body, attempts, rules, wait, node)
-        if query.wait and job.graph_flags and not job.is_jobless and not job.terminal:
+        if query.wait and job.graph_flags and not job.is_control_node and not job.terminal:
             record = msgspec.structs.replace(
                 record, pinned_spec_hashes=template_uses.pinned_spec_hashes(db, job.number)
             )

@@ -28,7 +28,7 @@ class Response(msgspec.Struct, frozen=True, array_like=True, gc=False):
     used_at_ms: int
 
 
-class Entry(msgspec.Struct, array_like=True):
+class JournalEntry(msgspec.Struct, array_like=True):
     """The values that one commit changed, or the latest values from several. Its encoding is part
     of the stored format.
 
@@ -43,14 +43,14 @@ class Entry(msgspec.Struct, array_like=True):
     counts: dict[int, int] = {}
     producers: dict[str, Response] = {}
 
-    def update(self, later: Entry) -> None:
+    def update(self, later: JournalEntry) -> None:
         self.now_ms, self.next_number = later.now_ms, later.next_number
         self.next_front, self.next_event = later.next_front, later.next_event
         self.counts |= later.counts
         self.producers |= later.producers
 
 
-class Unfolded(Entry):
+class Unfolded(JournalEntry):
     """The entries that have been committed since the last fold."""
 
     commits: int = 0
@@ -62,18 +62,18 @@ class Unfolded(Entry):
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(Entry).decode
+_decode: Final = msgspec.msgpack.Decoder(JournalEntry).decode
 
 
-def load(db: Database) -> Entry | None:
+def load(db: Database) -> JournalEntry | None:
     """Return the stored entries that have not been folded, if there are any."""
-    merged, rows = Entry(), db.run("unfolded_bookkeeping")
+    merged, rows = JournalEntry(), db.run("unfolded_bookkeeping")
     for (encoded,) in rows:
         merged.update(_decode(encoded))
     return merged if rows else None
 
 
-def fold(db: Database, entry: Entry) -> None:
+def fold(db: Database, entry: JournalEntry) -> None:
     """Write an entry's values to their own tables."""
     db.run("set_counters", entry.now_ms, entry.next_number, entry.next_front, entry.next_event)
     if entry.counts:

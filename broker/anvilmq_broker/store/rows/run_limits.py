@@ -79,7 +79,7 @@ def render(
     assert limit is not None
     if not runs or not list(substitution.names(limit.key)):
         # A key without variables is the same for every run, so render it once with dummy inputs.
-        dummy_run = template.Run(id="", at_ms=0)
+        dummy_run = template.RunValues(id="", at_ms=0)
         return dict.fromkeys(runs, template.limit_for_run(spec, {}, dummy_run))
     definitions = graph_rows.definitions(db, runs)
     zone_of_scheduler = cache(partial(_zone_of, db))
@@ -98,7 +98,7 @@ def render(
             zone = zone_of_scheduler(scheduler) if scheduler else ""
         previous_time, previous_date = previous
         run_id = ids.encode(created_ms, number)
-        run = template.Run(run_id, at_ms, zone, "", previous_time, previous_date)
+        run = template.RunValues(run_id, at_ms, zone, "", previous_time, previous_date)
         limits[number] = template.limit_for_run(spec, given, run)
     return limits
 

@@ -75,7 +75,7 @@ def rejected_runs(db: Database, roots: Sequence[int]) -> set[int]:
     """Return those of these flows in which someone has rejected an approval."""
     if not roots:
         return set()
-    flows: dict[int, int] = dict(db.run_each("cancelled_jobless_nodes", sorted(set(roots))))
+    flows: dict[int, int] = dict(db.run_each("cancelled_control_nodes", sorted(set(roots))))
     decisions = approval_rows.decisions(db, sorted(flows))
     return {flows[number] for number, decision in decisions.items() if not decision.approved}
 

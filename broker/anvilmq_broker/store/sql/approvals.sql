@@ -3,7 +3,7 @@
 -- params: flow_id int, before int, first_flow_id int, first_id int, page small
 SELECT j.flow_id, j.id, j.queue_id, s.info
 FROM jobs AS j INDEXED BY jobs_approvals CROSS JOIN graph_steps AS s ON s.job_id = j.id
-WHERE j.state = WAITING_CHILDREN AND j.pending = 1 AND j.started_at IS NOT NULL AND j.traits & FLAG_JOBLESS <> 0
+WHERE j.state = WAITING_CHILDREN AND j.pending = 1 AND j.started_at IS NOT NULL AND j.traits & FLAG_CONTROL_NODE <> 0
     AND (j.flow_id, j.id) < (:flow_id, :before) AND (j.flow_id, j.id) >= (:first_flow_id, :first_id)
 ORDER BY j.flow_id DESC, j.id DESC LIMIT :page;
 
@@ -13,7 +13,7 @@ ORDER BY j.flow_id DESC, j.id DESC LIMIT :page;
 SELECT j.flow_id, s.info
 FROM rows CROSS JOIN jobs AS j INDEXED BY jobs_approvals CROSS JOIN graph_steps AS s ON s.job_id = j.id
 WHERE j.flow_id = :flow_id AND j.state = WAITING_CHILDREN AND j.pending = 1 AND j.started_at IS NOT NULL
-    AND j.traits & FLAG_JOBLESS <> 0;
+    AND j.traits & FLAG_CONTROL_NODE <> 0;
 
 -- name: flow_roots
 -- Get the columns of `newest_flows` for these flows.

@@ -50,8 +50,8 @@ WHERE j.scheduler_id = :scheduler_id AND j.scheduler_id IS NOT NULL AND j.state 
 AND j.created_ms >= :from_ms AND j.created_ms < :to_ms
 AND (j.started_at >= :to_ms OR (j.starts = 0 AND j.state + 0 IN (WAITING, DELAYED))) LIMIT 1;
 
--- name: cancelled_jobless_nodes
+-- name: cancelled_control_nodes
 -- List the cancelled nodes without a job in these flows, which include any rejected approvals.
 -- each: id int
 SELECT j.id, j.flow_id FROM rows CROSS JOIN jobs AS j ON j.flow_id = :id
-WHERE j.flow_id IS NOT NULL AND j.state + 0 = CANCELLED AND j.traits & FLAG_JOBLESS <> 0;
+WHERE j.flow_id IS NOT NULL AND j.state + 0 = CANCELLED AND j.traits & FLAG_CONTROL_NODE <> 0;

@@ -63,7 +63,7 @@ def decision(graph):
     return next(
         child.decision
         for child in graph.store.query(GetFlow(graph.ref)).root.children
-        if child.job.jobless
+        if child.job.is_control_node
     )
 
 

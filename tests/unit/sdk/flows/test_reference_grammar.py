@@ -9,7 +9,7 @@ from anvilmq.manifests import convert, pod_references, specs
 from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import Step, StepKind
+from anvilmq_broker.domain.messages.graphs import StepKind, StepOptions
 from anvilmq_dashboard.presentation import template_steps
 
 REFERENCES = {
@@ -49,15 +49,15 @@ def template(job):
 def test_data_pods_and_the_dashboard_agree(reference, dependencies):
     job = NewJob("q", "n")
     nodes = [
-        NewNode(job, step=Step(StepKind.ROOT, cleanup_steps=1)),
-        NewNode(job, key="job", step=Step(StepKind.JOB)),
-        NewNode(job, key="loop", step=Step(StepKind.FOR_EACH, for_each=b"[1]")),
+        NewNode(job, step=StepOptions(StepKind.ROOT, cleanup_steps=1)),
+        NewNode(job, key="job", step=StepOptions(StepKind.JOB)),
+        NewNode(job, key="loop", step=StepOptions(StepKind.FOR_EACH, for_each=b"[1]")),
         NewNode(
             NewJob("q", "n", data=msgspec.json.encode(reference)),
             key="user",
-            step=Step(StepKind.JOB),
+            step=StepOptions(StepKind.JOB),
         ),
-        NewNode(job, key="tidy", step=Step(StepKind.JOB, cleanup=True)),
+        NewNode(job, key="tidy", step=StepOptions(StepKind.JOB, cleanup=True)),
     ]
     assert (graph.check(nodes, [], "root") is None) == (dependencies is not None)
 

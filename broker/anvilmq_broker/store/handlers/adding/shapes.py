@@ -215,7 +215,7 @@ class Shape:
 
 
 def _events(job: Job, numbers: list[int]) -> list[int]:
-    """Build `events.Run.jobs` for jobs that differ from this one only in their number."""
+    """Build `events.EventSeries.jobs` for jobs that differ from this one only in their number."""
     fields = [0, job.created_ms, job.attempt] * len(numbers)
     fields[::3] = numbers
     return fields

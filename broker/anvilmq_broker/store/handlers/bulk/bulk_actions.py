@@ -141,11 +141,11 @@ def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     """Cancel the selected jobs. Without `force`, skip those that were already asked to stop.
 
-    A jobless node is one that no worker runs, such as a graph or a loop. Its descendants must be
+    A control node is one that no worker runs, such as a graph or a loop. Its descendants must be
     cancelled with it.
     """
     jobs = [job for job in selection.load(tx) if command.force or not job.cancel_requested]
-    if any(job.is_jobless for job in jobs):
+    if any(job.is_control_node for job in jobs):
         return _cancel_with_steps(tx, command, selection)
     cancelled, signalled, effects = cancellations.cancel_all(
         tx, jobs, command.reason, force=command.force
@@ -158,7 +158,7 @@ def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
 def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     """Cancel the selected jobs, and the steps of any graphs and loops among them (rule 9.8).
 
-    Graphs and loops are `is_jobless`, because no worker runs them. Their steps must be cancelled
+    Graphs and loops are control nodes, which no worker runs. Their steps must be cancelled
     with them, or they would wait forever. A graph or loop is therefore skipped if the caller lacks
     permission for the queue of any of its steps.
     """
@@ -169,12 +169,12 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
     blocked = {
         job.number: unauthorized[job.number]
         for job in trees.tops
-        if job.is_jobless and job.number in unauthorized
+        if job.is_control_node and job.number in unauthorized
     }
     matching = {job.number for job in trees.tops} - blocked.keys()
     cascading: set[int] = set()
     for job in trees.jobs:  # Parents come before their children.
-        starts_cascade = job.is_jobless and job.number in matching
+        starts_cascade = job.is_control_node and job.number in matching
         if starts_cascade or trees.parents.get(job.number) in cascading:
             cascading.add(job.number)
     jobs = [job for job in trees.jobs if job.number in matching or job.number in cascading]

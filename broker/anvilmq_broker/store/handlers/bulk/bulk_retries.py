@@ -299,7 +299,7 @@ def _without_inherited_errors(
     kept: dict[int, Job] = {}
     origins: set[int] = set()
     for target in targets:
-        has_inherited = target.is_jobless and target.finish_reason in _INHERITED_FAILURES
+        has_inherited = target.is_control_node and target.finish_reason in _INHERITED_FAILURES
         below = graph.descendants([target.number]) if has_inherited else []
         if numbers := _find_origins(command.filter, below):
             origins |= numbers
@@ -315,7 +315,7 @@ def _find_origins(job_filter: JobFilter, jobs: Iterable[Job]) -> set[int]:
     """Return the steps and items among the jobs that themselves failed with the filter's error."""
     origins = set()
     for job in jobs:
-        has_inherited = job.is_jobless and job.finish_reason in _INHERITED_FAILURES
+        has_inherited = job.is_control_node and job.finish_reason in _INHERITED_FAILURES
         if job.state is not State.FAILED or not job.graph_flags or has_inherited:
             continue
         error = job.finish_message

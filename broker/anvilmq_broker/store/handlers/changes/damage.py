@@ -47,7 +47,7 @@ def _fail(tx: Transaction, number: int, message: str) -> list[Effect]:
     if job.terminal:
         return []
     # Nothing else would release the steps or items of a node that has no job.
-    nodes = subtrees.descendants(tx, job) if job.is_jobless else []
+    nodes = subtrees.descendants(tx, job) if job.is_control_node else []
     changes, failure = (
         saving.ChangeBuffer(tx, [job, *nodes]),
         lifecycle.fail_by_child(job, None, message, tx.context),

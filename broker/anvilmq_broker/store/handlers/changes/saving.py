@@ -185,9 +185,11 @@ def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
     """
     tx.staged.ended_watches |= tx.watched_by_run_slots(job.number for job in jobs)
     # Nested graphs always have the OWNER flag, but top-level graphs may not. A top-level graph is
-    # recognized as a root (level 1) that no worker runs (`is_jobless`).
+    # recognized as a root (level 1) that no worker runs (`is_control_node`).
     graphs = [
-        job.number for job in jobs if job.graph_flags & OWNER or (job.is_jobless and job.level == 1)
+        job.number
+        for job in jobs
+        if job.graph_flags & OWNER or (job.is_control_node and job.level == 1)
     ]
     template_uses.end(tx.db, graphs)
     tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level > 1]
@@ -234,7 +236,7 @@ def _abandons_calls(change: Change) -> bool:
     A running handler can make another call before it stops, so both the request and the end count.
     """
     job = change.job
-    if job.flow is None or job.is_jobless or job.compensates:
+    if job.flow is None or job.is_control_node or job.compensates:
         return False
     if change.ended:
         return job.state is State.CANCELLED
@@ -253,7 +255,7 @@ def _may_proceed(parent: Job) -> bool:
     """
     if parent.graph_flags & OWNER:
         return parent.pending <= 1 + MAX_CLEANUP_STEPS
-    return parent.is_jobless and (parent.level > 1 or parent.pending == 1)
+    return parent.is_control_node and (parent.level > 1 or parent.pending == 1)
 
 
 class ChangeBuffer(JobGraph):

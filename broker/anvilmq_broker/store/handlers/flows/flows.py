@@ -14,7 +14,7 @@ from anvilmq_broker.domain import costs, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, parameters, slots
 from anvilmq_broker.domain.flows.composition import Composer
-from anvilmq_broker.domain.flows.template import Run, Template
+from anvilmq_broker.domain.flows.template import RunValues, Template
 from anvilmq_broker.domain.jobs import creation
 from anvilmq_broker.domain.jobs.job import Job, Origin
 from anvilmq_broker.domain.messages.common import Done, JobRef
@@ -179,7 +179,7 @@ def create(
     origin: Origin | None = None,
     template: Template | None = None,
     parameters_json: str = "",
-    run: Run | None = None,
+    run: RunValues | None = None,
 ) -> int:
     """Buffer a validated flow in `writer`, append to `effects`, and return the job number of the
     flow's root.

@@ -35,7 +35,7 @@ def render(
     tx: Transaction,
     stored: template.Template,
     parameters: str | FlowTarget,
-    run: template.Run,
+    run: template.RunValues,
     headers: dict[str, str] | None = None,
 ) -> list[NewNode] | Rejection:
     """Return the nodes of a run, a rejection, or NOT_RENDERED. `parameters` is JSON or a
@@ -61,7 +61,7 @@ def _render(
     parameters: str | FlowTarget,
     headers: dict[str, str] | None,
     limits: Limits,
-    run: template.Run,
+    run: template.RunValues,
 ) -> list[NewNode] | Rejection:
     text = _parameters_json(parameters, run)
     return (
@@ -69,7 +69,7 @@ def _render(
     )
 
 
-def _parameters_json(parameters: str | FlowTarget, run: template.Run) -> str | Rejection:
+def _parameters_json(parameters: str | FlowTarget, run: template.RunValues) -> str | Rejection:
     return (
         parameters if isinstance(parameters, str) else template.target_parameters(parameters, run)
     )

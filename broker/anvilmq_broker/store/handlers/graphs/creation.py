@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.flows import flow, graph
 from anvilmq_broker.domain.jobs.job import (
     CLEANUP,
+    CONTROL_NODE,
     HELD,
     IN_GRAPH,
-    JOBLESS,
     OWNER,
     UNRESOLVED,
     Job,
@@ -20,7 +20,7 @@ from anvilmq_broker.domain.jobs.job import (
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import Step, StepKind
+from anvilmq_broker.domain.messages.graphs import StepKind, StepOptions
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import graph_rows
@@ -74,11 +74,11 @@ def add(
     return writer.add_tree(stored, positions, effects, origin, under.ref if under else None)
 
 
-def _flags(step: Step, *, is_nested: bool) -> int:
+def _flags(step: StepOptions, *, is_nested: bool) -> int:
     """Return the initial `graph_flags` of a node. `is_nested` means it joins an existing job."""
     flags = IN_GRAPH | HELD  # HELD makes the node wait until its graph lets it proceed.
     if step.kind is not StepKind.JOB:
-        flags |= JOBLESS  # The broker completes the node, and no worker runs it.
+        flags |= CONTROL_NODE  # The broker completes the node, and no worker runs it.
     if step.cleanup:
         flags |= CLEANUP
     if step.kind is StepKind.ROOT:

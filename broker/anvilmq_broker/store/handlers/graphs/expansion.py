@@ -16,7 +16,7 @@ from anvilmq_broker.domain.flows.parameters import expects_string, is_null, with
 from anvilmq_broker.domain.flows.slots import with_header
 from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, UNRESOLVED, FlowPosition, Job
 from anvilmq_broker.domain.messages.flows import NewNode, RunSource
-from anvilmq_broker.domain.messages.graphs import Step, StepKind
+from anvilmq_broker.domain.messages.graphs import StepKind, StepOptions
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
@@ -80,14 +80,16 @@ class Expander:
         else:
             job, step = (
                 replace(node.job, queue=loop.queue, data=b""),
-                Step(StepKind.TEMPLATE, template=call, in_loop=True),
+                StepOptions(StepKind.TEMPLATE, template=call, in_loop=True),
             )
             items = [NewNode(job, key=str(index), step=step) for index in values]
             creation.add(tx, writer, items, self._effects, loop.origin, loop)
         self._flush(writer, items)
         return count // _NEW_ITEMS_PER_UNIT + sum(map(len, values.values())) // BYTES_PER_UNIT
 
-    def add_template(self, job: Job, node: NewNode, parameters: bytes) -> tuple[Step, int, int]:
+    def add_template(
+        self, job: Job, node: NewNode, parameters: bytes
+    ) -> tuple[StepOptions, int, int]:
         """Create the nodes of a template. Return the owner's new options, its number of children,
         and the cost.
         """
@@ -100,7 +102,7 @@ class Expander:
                 top = replace(
                     nodes[0],
                     key=step.template.name,
-                    step=Step(StepKind.JOB, template=step.template),
+                    step=StepOptions(StepKind.JOB, template=step.template),
                 )
                 nodes, step = [top, *nodes[1:]], replace(step, is_tree=True, concurrency=None)
             else:
@@ -166,7 +168,7 @@ class Expander:
             at_ms = job.origin.tick_ms
         else:
             at_ms = self._tx.db.scalar("flow_run_time", job.flow.number) or job.flow.created_ms
-        run = template.Run(ids.encode(job.created_ms, job.number), at_ms, call.zone)
+        run = template.RunValues(ids.encode(job.created_ms, job.number), at_ms, call.zone)
         if sources := self._tx.db.run("flow_source", job.flow.number):
             run = run.like(RunSource(*sources[0]))
         # Rendering reads only the spec, so the other fields are placeholders.

@@ -11,7 +11,7 @@ from anvilmq_broker.domain.flows import cleanup, step_rules
 from anvilmq_broker.domain.flows.references import Source
 from anvilmq_broker.domain.flows.step_rules import Outcome
 from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.graphs import Step
+from anvilmq_broker.domain.messages.graphs import StepOptions
 from anvilmq_broker.store.rows import graph_rows
 from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT, ROWS_PER_UNIT
 from anvilmq_broker.store.transaction import Transaction
@@ -22,7 +22,7 @@ MAX_ERRORS: Final = 100
 
 
 def load(
-    tx: Transaction, job: Job, step: Step, dependencies: Sequence[Outcome]
+    tx: Transaction, job: Job, step: StepOptions, dependencies: Sequence[Outcome]
 ) -> tuple[dict[str, Source], int]:
     """Return the sources that a step reads, apart from results, and the cost of loading them."""
     reads = set(step.reads)

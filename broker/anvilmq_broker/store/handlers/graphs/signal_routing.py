@@ -35,7 +35,7 @@ def send_signal(tx: Transaction, command: SendSignal) -> Applied:
     job = tx.load(command.ref)
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    if not job.is_jobless:
+    if not job.is_control_node:
         return signals.send_to(tx, job, command)
     step = find_step(tx, job, command.name)
     if isinstance(step, Rejection):
@@ -77,7 +77,7 @@ def _send_to_handlers(tx: Transaction, target: Job, command: SendSignal) -> Appl
     """Send a signal to every durable handler in the graph that waits for it, or a message to the
     first one.
     """
-    nodes = [node for node in subtrees.descendants(tx, target) if not node.is_jobless]
+    nodes = [node for node in subtrees.descendants(tx, target) if not node.is_control_node]
     if not (receivers := signals.find_receivers(tx, nodes, command)):
         return None
     if (rejection := queue_scope.check(receivers, command.allowed)) is not None:

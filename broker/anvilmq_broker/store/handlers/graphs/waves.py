@@ -18,7 +18,7 @@ from anvilmq_broker.domain.flows.step_rules import Outcome
 from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import CLEANING, OWNER, UNRESOLVED, Change, Job
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import RunLimit, Step, StepKind
+from anvilmq_broker.domain.messages.graphs import RunLimit, StepKind, StepOptions
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.graphs import cleanup_clocks, expansion, outcomes, slots
@@ -57,7 +57,7 @@ class Task(NamedTuple):
     jobs: Sequence[int] = ()
 
 
-def _needs_step_outcomes(job: Job, step: Step) -> bool:
+def _needs_step_outcomes(job: Job, step: StepOptions) -> bool:
     """Return whether a node is a graph that must read the outcomes of its steps.
 
     A graph reads them when it starts. After that, it needs them only to begin its clean-up or to
@@ -169,7 +169,7 @@ class Wave:
         # The changes may pause or resume the time limit of a graph's clean-up.
         return effects + cleanup_clocks.review(tx, self._jobs.values())
 
-    def _load_step_rows(self, steps: Mapping[int, Step]) -> Sequence[Row]:
+    def _load_step_rows(self, steps: Mapping[int, StepOptions]) -> Sequence[Row]:
         """Load a row with the outcome of each step, for the graphs in this wave that need them.
 
         `steps` has the definition of each node in the wave, by job number.
@@ -181,7 +181,7 @@ class Wave:
             return []
         return self._tx.db.run_each("step_outcomes", owners)
 
-    def _load_progress(self, loop: int, step: Step) -> tuple[int, dict[int, str]]:
+    def _load_progress(self, loop: int, step: StepOptions) -> tuple[int, dict[int, str]]:
         """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to
         skip or release.
         """
@@ -278,8 +278,8 @@ class Wave:
             for outcome in dependencies
             if outcome.completed and outcome.name in referenced_steps
         ]
-        # Jobless nodes are those that no worker runs. Running graphs were handled above.
-        is_running_loop_or_approval = job.is_jobless and job.started_at_ms
+        # Control nodes are those that no worker runs. Running graphs were handled above.
+        is_running_loop_or_approval = job.is_control_node and job.started_at_ms
         if not is_running_loop_or_approval:
             # The step starts, unless the outcomes of its dependencies skip it or its inputs are too
             # large.
@@ -305,7 +305,7 @@ class Wave:
             # complete.
             reports.warn_in_flow(self._tx, job, f"clean-up step {node.key!r}: {job.finish_message}")
 
-    def _plan_owner(self, job: Job, step: Step) -> Task | None:
+    def _plan_owner(self, job: Job, step: StepOptions) -> Task | None:
         """Return the task that makes a running graph clean up or finish, or None if it must wait.
 
         Clean-up begins when only clean-up steps are left. The graph finishes when no step is left.
@@ -326,7 +326,7 @@ class Wave:
             return Task(job, lambda _: self._fail_by(job, "step", failed), jobs=[failed[0].number])
         return self._plan_completion(job, step, children)
 
-    def _plan_completion(self, job: Job, step: Step, children: list[Outcome]) -> Task:
+    def _plan_completion(self, job: Job, step: StepOptions, children: list[Outcome]) -> Task:
         """Return the task that builds a successful graph's result and completes the graph."""
         if step.is_tree:
             # The template is a tree of jobs. Its root is the only child, and supplies the result.
@@ -349,7 +349,7 @@ class Wave:
         inputs = step_rules.select_results(last_steps)  # Those that fit in the result's size limit.
         return Task(job, lambda sources: self._complete(job, *build(sources)), inputs)
 
-    def _plan_result(self, job: Job, step: Step, children: list[Outcome]) -> Task:
+    def _plan_result(self, job: Job, step: StepOptions, children: list[Outcome]) -> Task:
         """Complete a graph with the result that it declares. Its work is done, so a problem fails
         only the readers.
         """
@@ -461,7 +461,7 @@ class Wave:
         first_failure = [item.number for item in failed[:1]]  # Its job supplies the loop's error.
         return Task(job, finish, [*inputs, *results], jobs=first_failure)
 
-    def _with_outcomes(self, job: Job, step: Step, results: Sources) -> Sources:
+    def _with_outcomes(self, job: Job, step: StepOptions, results: Sources) -> Sources:
         if not step.reads:
             return results
         sources, cost = outcomes.load(self._tx, job, step, self._dependencies[job.number])
@@ -562,7 +562,7 @@ class Wave:
         # If the graph is part of a clean-up, that clean-up's time limit may pause during the wait.
         cleanup_clocks.note_waiter(self._tx, job)
 
-    def _begin_cleanup(self, job: Job, step: Step) -> None:
+    def _begin_cleanup(self, job: Job, step: StepOptions) -> None:
         self._changes.append(cleanup.begin(job, step.cleanup_limit_ms, self._tx.now_ms))
         self._tx.staged.graph_nodes.update(
             child.number for child in self._children[job.number] if child.cleanup
@@ -634,7 +634,7 @@ class Wave:
         needs_payload = item.graph_flags & UNRESOLVED
         if needs_payload:
             self._set_payload(item, payload)
-        if item.is_jobless:  # The item runs a template, which a later wave starts.
+        if item.is_control_node:  # The item runs a template, which a later wave starts.
             self._changes.append(step_rules.admit(item, self._tx.now_ms))
             self._tx.staged.graph_nodes.add(item.number)
         else:

@@ -86,7 +86,7 @@ def _find_step(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -
 
 def obstacle_of(job: Job) -> str | None:
     """Return why a job's own kind or state keeps it from being marked as done, if it does."""
-    if job.is_jobless:
+    if job.is_control_node:
         return "it has no job of its own; name a step or item inside it, or decide an approval"
     if not job.graph_flags:
         return "it is not a step of a graph; retry it instead"

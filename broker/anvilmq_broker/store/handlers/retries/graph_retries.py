@@ -460,9 +460,9 @@ class StoredGraph(GraphIndex):
                 is_failure = job.state in _UNSUCCESSFUL
             if is_failure:
                 yield job.number
-            # An unfinished jobless node, such as a running graph or loop, can already have failed
+            # An unfinished control node, such as a running graph or loop, can already have failed
             # children.
-            may_contain_failures = is_failure if job.terminal else job.is_jobless
+            may_contain_failures = is_failure if job.terminal else job.is_control_node
             if may_contain_failures:
                 yield from self._failures(job)
 

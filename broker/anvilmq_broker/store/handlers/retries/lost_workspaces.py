@@ -139,13 +139,13 @@ class _Workspace:
             for number in self._members
             if jobs[number].state is State.COMPLETED or number in changes.done
         }
-        jobless = {number for number in completed if jobs[number].is_jobless}
-        writers = (completed - jobless) & self._uses.keys()
+        control_nodes = {number for number in completed if jobs[number].is_control_node}
+        writers = (completed - control_nodes) & self._uses.keys()
         # A loop or a run stands for the jobs that it has lost. Older runners did not always record
         # their use on it, so without a keep time any such node is assumed to have written files.
         if self._keep_s is not None:
-            jobless &= self._uses.keys()
-        return writers | self._graph.count_missing(jobless).keys()
+            control_nodes &= self._uses.keys()
+        return writers | self._graph.count_missing(control_nodes).keys()
 
     def _find_needs(self, changes: Changes) -> set[_Need]:
         """Return the distinct needs of the nodes that run again."""
@@ -155,7 +155,7 @@ class _Workspace:
         to_judge = [
             graph.jobs[number]
             for number in to_run
-            if not graph.jobs[number].is_jobless
+            if not graph.jobs[number].is_control_node
             or number in changes.restarted
             or not graph.children[number]
         ]

@@ -23,8 +23,8 @@ _MAX_WARNINGS: Final = 10
 def check_ancestors(graph: GraphIndex, target: Job) -> Rejection | None:
     """Reject a retry if one of the graphs around `target`, or its definition, has been removed."""
     path = [graph.jobs[number] for number in graph.path(target.number)]
-    # A jobless node, such as a graph or a loop, has no handler and runs from its definition.
-    has_definitions = all(job.number in graph.step_infos for job in path if job.is_jobless)
+    # A control node, such as a graph or a loop, has no handler and runs from its definition.
+    has_definitions = all(job.number in graph.step_infos for job in path if job.is_control_node)
     # The path should end at the flow's root (level 1), or at a job that a durable handler called.
     outermost = path[-1]
     has_ancestors = outermost.level == 1 or outermost.called
@@ -47,7 +47,7 @@ def check(
     reopened = {
         number
         for number in (changes.reset | around_targets) - changes.removed
-        if graph.jobs[number].terminal and graph.jobs[number].is_jobless
+        if graph.jobs[number].terminal and graph.jobs[number].is_control_node
     }
     named = {job.number for job in targets} if is_named else set()
     repeated: dict[int, int] = {}

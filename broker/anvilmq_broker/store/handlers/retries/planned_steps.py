@@ -35,7 +35,7 @@ def describe(tx: Transaction, plan: Plan) -> tuple[list[PlannedStep], bool]:
             ancestry.path(job.number),
             job.name,
             view.reported_state(job, tx.now_ms),
-            jobless=job.is_jobless,
+            is_control_node=job.is_control_node,
             done=job.number in done,
             removed=job.number in removed,
             can_be_done=job.number in markable,
@@ -50,5 +50,7 @@ def paths_to_run(tx: Transaction, plan: Plan) -> list[str]:
     steps, _ = describe(tx, plan)
     containers = {step.path.rpartition(".")[0] for step in steps}
     return [
-        step.path or step.name for step in steps if not (step.jobless and step.path in containers)
+        step.path or step.name
+        for step in steps
+        if not (step.is_control_node and step.path in containers)
     ]

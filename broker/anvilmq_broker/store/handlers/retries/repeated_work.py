@@ -35,7 +35,9 @@ def completed_steps(tx: Transaction, resets: Sequence[Reset]) -> tuple[str, ...]
     completed = [
         job
         for job in _jobs_of(resets)
-        if job.state is State.COMPLETED and not job.is_jobless and not job.graph_flags & CLEANUP
+        if job.state is State.COMPLETED
+        and not job.is_control_node
+        and not job.graph_flags & CLEANUP
     ]
     if not completed:
         return ()

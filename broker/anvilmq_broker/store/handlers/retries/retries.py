@@ -160,7 +160,7 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
     steps, checkpoints and concurrency slots. Resumed graphs switch to the current revisions of
     their templates.
 
-    Jobless nodes, such as approvals, are those that no worker runs. They lose their signals and
+    Control nodes, such as approvals, are those that no worker runs. They lose their signals and
     decisions even if they are not restarted, so an approval is asked for again.
     """
     effects = removals.delete_all(tx, reset.removed)
@@ -171,16 +171,16 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
         tx.db.run_each("delete_graph_steps", restarted_graphs)
         if tx.has_run_slots:
             slots.release(tx, restarted_graphs)
-    # A jobless node stores its signals as checkpoints.
+    # A control node stores its signals as checkpoints.
     starting_afresh = [
         job.number
         for job in reset.jobs
-        if job.durable and (job.is_jobless or job.number in reset.restarted)
+        if job.durable and (job.is_control_node or job.number in reset.restarted)
     ]
     if starting_afresh:
         tx.db.run_each("delete_checkpoints", starting_afresh)
-    if jobless := [job.number for job in reset.jobs if job.is_jobless]:
-        tx.db.run_each("clear_decisions", jobless)
+    if control_nodes := [job.number for job in reset.jobs if job.is_control_node]:
+        tx.db.run_each("clear_decisions", control_nodes)
     return effects
 
 

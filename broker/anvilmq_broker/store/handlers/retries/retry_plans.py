@@ -397,7 +397,7 @@ def rejected_approvals(tx: Transaction, plan: Plan) -> list[Job]:
         job.number: job
         for reset in plan.resets
         for job in (*reset.jobs, *reset.removed)
-        if job.is_jobless and job.state is State.CANCELLED
+        if job.is_control_node and job.state is State.CANCELLED
     }
     decisions = approval_rows.decisions(tx.db, sorted(candidates))
     return [candidates[number] for number in sorted(decisions) if not decisions[number].approved]

@@ -85,7 +85,7 @@ def _report_one(
     if command.progress_json is not None:
         tx.db.run("set_progress", job.number, command.progress_json)
         jobs = [job.number, job.created_ms, job.attempt]
-        event = events.Run(
+        event = events.EventSeries(
             events.Kind.PROGRESS, job.queue, job.name, job.state, job.state, jobs, job.worker_id
         )
         if len(command.progress_json) <= events.MAX_PROGRESS_CHARS:

@@ -35,7 +35,7 @@ class CurrentDefinition:
         if _has_jobs_of_handlers(run, jobs):
             # Unlike nested steps and loop items, the jobs that a handler added may use any queue.
             jobs = [job for job in jobs if job.created_ms == run.created_ms]
-        queues = {job.queue for job in jobs if not job.is_jobless}
+        queues = {job.queue for job in jobs if not job.is_control_node}
         return sorted(queues - self._template_queues)
 
     def changed_input(self, run: Job) -> str | None:
@@ -64,7 +64,7 @@ class CurrentDefinition:
             return "template"
         run_id = ids.encode(run.created_ms, run.number)
         zone = source.time_zone or self._spec.time_zone
-        run_info = template.Run(run_id, source.run_time_ms, zone).like(source)
+        run_info = template.RunValues(run_id, source.run_time_ms, zone).like(source)
         given = template.target_parameters(target, run_info)
         if self._template is None or not isinstance(given, str):
             return None

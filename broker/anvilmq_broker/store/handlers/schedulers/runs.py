@@ -37,7 +37,7 @@ replacement is rejected.
 Outcome = JobRef | Rejection
 
 
-class Run(NamedTuple):
+class RenderedRun(NamedTuple):
     """A rendered run.
 
     Attributes:
@@ -108,7 +108,7 @@ class RunStarter:
         writer.prefetch_receipts([node.job for node in nodes])
         return new_nodes.Validator(self._tx, writer).check(nodes, "root")
 
-    def start(self, runs: Sequence[Run]) -> dict[int, Outcome]:
+    def start(self, runs: Sequence[RenderedRun]) -> dict[int, Outcome]:
         """Start runs in order, and return each one's job or rejection by its job number.
 
         A pass cancels the earlier runs that a batch of new runs replaces, and then starts the
@@ -144,12 +144,14 @@ class RunStarter:
             self._run_pass(remaining_runs, outcomes)
         return outcomes
 
-    def _run_info(self, definition: Scheduler, tick: int, number: int) -> template.Run:
-        run = template.Run(ids.encode(self._tx.now_ms, number), tick, definition.spec.time_zone)
+    def _run_info(self, definition: Scheduler, tick: int, number: int) -> template.RunValues:
+        run = template.RunValues(
+            ids.encode(self._tx.now_ms, number), tick, definition.spec.time_zone
+        )
         return run.after(*self._periods.previous_tick(definition, tick, is_manual=self._is_manual))
 
     def _render_flow(
-        self, scheduler: str, target: FlowTarget, run: template.Run
+        self, scheduler: str, target: FlowTarget, run: template.RunValues
     ) -> list[NewNode] | Rejection:
         stored = self._inputs.find_template(target.template)
         if stored is None:
@@ -173,7 +175,9 @@ class RunStarter:
         nested_scope = scope if self._caller_scope is None else self._caller_scope
         return flows.composer(self._tx, nested_scope).prepare(nodes, zone=run.zone)
 
-    def _run_pass(self, runs: Sequence[Run], outcomes: dict[int, Outcome]) -> Rejection | None:
+    def _run_pass(
+        self, runs: Sequence[RenderedRun], outcomes: dict[int, Outcome]
+    ) -> Rejection | None:
         """Start the runs and record their outcomes, or return the rejection of the first
         replacement that fails.
         """
@@ -192,7 +196,7 @@ class RunStarter:
         outcomes |= results
         return None
 
-    def _create(self, writer: JobWriter, run: Run, effects: list[Effect]) -> JobRef:
+    def _create(self, writer: JobWriter, run: RenderedRun, effects: list[Effect]) -> JobRef:
         """Buffer the job or flow of one rendered run, and return the job or the flow's root.
 
         The run's effects are appended to `effects`.
@@ -239,7 +243,7 @@ class RunStarter:
         `force`, their clean-up is cancelled too.
         """
         # `_find_replaced` reads only `scheduler` and `replaces`.
-        placeholder = Run(scheduler, tick=0, number=0, nodes=[], replaces=runs)
+        placeholder = RenderedRun(scheduler, tick=0, number=0, nodes=[], replaces=runs)
         jobs = [job for job, _ in self._find_replaced([placeholder])]
         # An unfinished job with a cancellation cause shows that its run is already stopping.
         # Cancelling that run again would also cancel the jobs that it started to undo its work.
@@ -254,12 +258,12 @@ class RunStarter:
         self.effects += effects
         return bool(jobs)
 
-    def _cancel_replaced(self, runs: Sequence[Run]) -> list[Effect]:
+    def _cancel_replaced(self, runs: Sequence[RenderedRun]) -> list[Effect]:
         replaced = self._find_replaced(runs)
         causes = {job.number: JobRef(run.number, self._tx.now_ms) for job, run in replaced}
         return cancellations.cancel_all(self._tx, [job for job, _ in replaced], causes=causes)[2]
 
-    def _find_replaced(self, runs: Sequence[Run]) -> list[tuple[Job, Run]]:
+    def _find_replaced(self, runs: Sequence[RenderedRun]) -> list[tuple[Job, RenderedRun]]:
         """Return every job of the earlier runs that `runs` replace, each with its replacement.
 
         Parents come before their children. An earlier run is left out if the token that last saved

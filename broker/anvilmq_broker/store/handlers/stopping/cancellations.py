@@ -12,7 +12,7 @@ from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, Job
 from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow
-from anvilmq_broker.domain.messages.graphs import Step
+from anvilmq_broker.domain.messages.graphs import StepOptions
 from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
@@ -32,18 +32,18 @@ _CALLER_CANCELLED: Final = "the job that called it was cancelled"
 def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     """Cancel a job, and also its descendants if the command sets `cascade`.
 
-    A node that no worker runs (a graph, a loop or an approval) is jobless. While it is waiting,
+    No worker runs a control node (a graph, a loop or an approval). While it is waiting,
     its descendants are cancelled even without `cascade`.
     """
     job = tx.load(command.ref)
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    is_waiting_jobless_node = job.is_held and job.is_jobless
-    cascades = command.cascade or is_waiting_jobless_node
+    is_waiting_control_node = job.is_held and job.is_control_node
+    cascades = command.cascade or is_waiting_control_node
     descendants = subtrees.descendants(tx, job) if cascades else []
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
-    if job.is_jobless and not job.terminal:
+    if job.is_control_node and not job.terminal:
         # Cancelling an approval denies it, so record who did. `put_decision` ignores graphs and
         # loops.
         denial = Decision(False, command.token_name, tx.now_ms)
@@ -257,14 +257,14 @@ def _flows_with_unfinished_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[
     """
     # `pending` counts the unfinished children of a graph or loop, plus an extra one that keeps
     # the node waiting until its graph completes it.
-    busy = {job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1}
+    busy = {job.flow.number for job in jobs if job.flow and job.is_control_node and job.pending > 1}
     if not busy:
         return set()
     return {flow for (flow,) in tx.db.run_each("flows_with_cleanup", sorted(busy))}
 
 
 def _jobs_without_slot(
-    jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, Step]
+    jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, StepOptions]
 ) -> set[int]:
     """Return the numbers of the graphs that have yet to get a slot, and of their descendants.
 
@@ -341,7 +341,9 @@ def _expire_cleanup(tx: Transaction, job: Job, descendants: list[Job]) -> list[E
     return effects + cancel_effects
 
 
-def _expire_stop(tx: Transaction, job: Job, descendants: list[Job], step: Step) -> list[Effect]:
+def _expire_stop(
+    tx: Transaction, job: Job, descendants: list[Job], step: StepOptions
+) -> list[Effect]:
     """Make a stopping graph give up waiting for the steps that have ignored their cancellation.
 
     The graph begins its clean-up. If it has no clean-up steps, it finishes, and so do the nested

@@ -39,6 +39,6 @@ def _is_waiting(job: Job) -> bool:
     """Return whether a step is waiting for something other than the steps of its own flow."""
     if job.state in (State.WAITING, State.DELAYED) or job.awaits_slot:
         return True
-    # The `pending` count of a jobless node is one more than its unfinished children, so a node that
+    # The `pending` count of a control node is one more than its unfinished children, so a node that
     # has started and has none is an approval.
-    return job.is_jobless and not job.terminal and job.pending == 1 and bool(job.started_at_ms)
+    return job.is_control_node and not job.terminal and job.pending == 1 and bool(job.started_at_ms)

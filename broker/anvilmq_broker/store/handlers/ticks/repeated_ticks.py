@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import parameters
-from anvilmq_broker.domain.flows.template import Run, Template, known_date
+from anvilmq_broker.domain.flows.template import RunValues, Template, known_date
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job, Origin
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
@@ -87,7 +87,7 @@ def of_rerun(tx: Transaction, command: RunTemplate, template: Template) -> Repea
     return RepeatedTick(name, stored, tick.record.tick_ms, date, None, *previous)
 
 
-def with_period(tx: Transaction, command: RunTemplate, run: Run) -> Run:
+def with_period(tx: Transaction, command: RunTemplate, run: RunValues) -> RunValues:
     """Give Run again the previous tick of the run that it repeats, if it keeps that run's time."""
     earlier = tx.load(command.repeats) if command.repeats else None
     if earlier is None or not queue_scope.allowed(earlier.queue, command.allowed):
