@@ -22,7 +22,8 @@ JUNIT = --junitxml="$(CURDIR)/build/junit/$@.xml"
 PYTEST = $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10 $(JUNIT)
 APT_INSTALL := apt-get install -o DPkg::Lock::Timeout=600 -y -qq
 CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
-TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench examples)
+PACKAGES := broker cli common dashboard handlers local manifests monitoring operations operator pods proto sdk
+TYPED := $(wildcard $(PACKAGES) tools bench examples)
 # These directories of tests/e2e, and the tests in the three lists below them, have their own targets.
 # `make test` runs every other test.
 SEPARATE_SUITES := behaviour celery dashboard dbos disk docs extras failover go images kubernetes local monitoring mysql node openapi outages platforms \
@@ -118,7 +119,7 @@ setup: $(STAMP) ## Create .venv
 
 clean: ## Remove .venv, caches and build output
 	@rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
-	@find operator broker dashboard sdk cli common proto tests tools bench examples -name __pycache__ -prune -exec rm -rf {} + 2>/dev/null || true
+	@find $(PACKAGES) tests tools bench examples -name __pycache__ -prune -exec rm -rf {} + 2>/dev/null || true
 
 suites: ## List the other test targets, and the release targets
 parts: $(STAMP) ## List the parts of `make thorough`

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from kubernetes import client, config, watch
 
-from anvilmq.pods.handlers import MANAGED_POOL
+from anvilmq_pods.handlers import MANAGED_POOL
 from bench import harness, report
 from tests.e2e.kubernetes import pools, resources
 from tools.cluster import chart, lifecycle, settings

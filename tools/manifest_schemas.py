@@ -14,7 +14,7 @@ import yaml
 from kubernetes.client import models  # type: ignore[import-untyped, unused-ignore]
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-OUTPUT: Final = ROOT / "sdk" / "anvilmq" / "manifests" / "schemas.json"
+OUTPUT: Final = ROOT / "manifests" / "anvilmq_manifests" / "schemas.json"
 _KINDS: Final = ("flowruns", "flowtemplates", "jobschedulers", "queues", "workerpools")
 _KEYWORDS: Final = (
     "type enum pattern required minimum maximum minLength maxLength minItems maxItems maxProperties"

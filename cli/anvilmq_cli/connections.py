@@ -15,7 +15,7 @@ from anvilmq_cli import pb
 if TYPE_CHECKING:
     from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
-    from anvilmq.tooling.connection import Settings
+    from anvilmq.rpc.connection import Settings
 
 
 class Connection(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ class Connection(msgspec.Struct, frozen=True):
         )
 
     def read_settings(self) -> Settings:
-        from anvilmq.tooling.connection import read_settings
+        from anvilmq.rpc.connection import read_settings
 
         settings = read_settings(
             url=self.url,
@@ -66,7 +66,7 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
     """
     from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
-    from anvilmq.tooling.connection import for_running_job
+    from anvilmq.rpc.connection import for_running_job
 
     channel = Channel(connection.read_settings())
     try:
@@ -86,7 +86,7 @@ async def _wait_ready(channel: Channel, within_s: float) -> None:
     """
     from anvilmq import errors
     from anvilmq.admin import GET_SERVER_INFO
-    from anvilmq.tooling.connection import SystemClock, retry
+    from anvilmq.rpc.connection import SystemClock, retry
 
     clock = SystemClock()
     deadline = clock.monotonic() + within_s

@@ -16,7 +16,7 @@ from anvilmq_cli.output.terminal import Terminal
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq.errors import AnvilError
-    from anvilmq.tooling.connection import Clock
+    from anvilmq.rpc.connection import Clock
 
 OpenAdmin = Callable[[Connection], AbstractAsyncContextManager["Admin"]]
 

@@ -40,7 +40,7 @@ from anvilmq_cli.workers import celery_worker, outbox, runners
 from anvilmq_cli.workers import commands as workers
 
 if TYPE_CHECKING:
-    from anvilmq.tooling.connection import Clock
+    from anvilmq.rpc.connection import Clock
 
 _HELP: Final = (
     "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
@@ -372,6 +372,6 @@ def _describe_usage_error(error: Any) -> str:
 
 def system_clock() -> Clock:
     """Create the real clock."""
-    from anvilmq.tooling.connection import SystemClock
+    from anvilmq.rpc.connection import SystemClock
 
     return SystemClock()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from anvilmq.tooling.connection import Settings
+from anvilmq.rpc.connection import Settings
 from anvilmq_common.install import missing_dependency
 
 

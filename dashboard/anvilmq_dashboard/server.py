@@ -12,7 +12,7 @@ from typing import Final
 import uvicorn
 from msgspec.structs import replace
 
-from anvilmq.tooling.connection import Settings, Transport, create_transport
+from anvilmq.rpc.connection import Settings, Transport, create_transport
 from anvilmq_common.tasks import essential
 from anvilmq_dashboard.app import create_app
 from anvilmq_dashboard.web.proxy import TrustedProxy

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from anvilmq.manifests import convert, definitions, specs
-from anvilmq.manifests.definitions import compact_json, spec_hash
-from anvilmq.tooling.connection import versions
+from anvilmq.rpc.connection import versions
+from anvilmq_manifests import convert, definitions, specs
+from anvilmq_manifests.definitions import compact_json, spec_hash
 from anvilmq_operator import model
 from anvilmq_proto.v1 import (
     flow_service_pb2,

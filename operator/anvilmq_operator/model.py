@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from anvilmq.manifests import resources
+from anvilmq_manifests import resources
 
 GROUP: Final = resources.GROUP
 VERSION: Final = resources.VERSION

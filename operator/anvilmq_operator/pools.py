@@ -10,8 +10,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq.pods.handlers import Handler, Pool, with_queues
 from anvilmq_operator.model import SecretName
+from anvilmq_pods.handlers import Handler, Pool, with_queues
 
 REVISION: Final = "ControllerRevision"
 PLACEHOLDER: Final = "/."

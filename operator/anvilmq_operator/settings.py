@@ -12,7 +12,6 @@ from typing import Final
 import msgspec
 import yaml
 
-from anvilmq.manifests import quantities
 from anvilmq_common.settings import (
     BOOLEAN,
     LOG_LEVEL,
@@ -24,6 +23,7 @@ from anvilmq_common.settings import (
     resolve,
     table_of,
 )
+from anvilmq_manifests import quantities
 from anvilmq_operator import model
 
 PREFIX: Final = "ANVILMQ_OPERATOR_"

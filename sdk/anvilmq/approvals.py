@@ -15,7 +15,7 @@ from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import Reply
 from anvilmq._transport.routines import blocking
 from anvilmq.admin import BULK_S, CALL_S
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_COMPLETED
 

@@ -14,7 +14,7 @@ from anvilmq.admin import Admin
 from anvilmq.durations import Duration
 from anvilmq.handles import State
 from anvilmq.job_info import JobConditions, check_options, job_filter
-from anvilmq.tooling.action_pages import ActionPages, ActionResult, FilterRequest, Request
+from anvilmq.management.action_pages import ActionPages, ActionResult, FilterRequest, Request
 from anvilmq_proto.v1.job_service_pb2 import (
     CancelJobsRequest,
     DeleteJobsRequest,

@@ -25,7 +25,7 @@ from anvilmq._transport.routines import blocking
 from anvilmq.admin import CALL_S
 from anvilmq.durations import Duration
 from anvilmq.flows import Child
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest, UpdateJobResponse
 

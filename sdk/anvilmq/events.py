@@ -20,7 +20,7 @@ from anvilmq._transport import threads
 from anvilmq._transport.routines import blocking
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.handles import MATCHED_BY, MatchedBy, State, state_of
-from anvilmq.tooling import proto_values, watching
+from anvilmq.rpc import proto_values, watching
 from anvilmq_proto.v1 import event_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 

@@ -15,8 +15,9 @@ from anvilmq._transport.routines import blocking
 from anvilmq.approvals import Decision
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, SentSignal, State, Wait, state_of
+from anvilmq.management import retry_plans
 from anvilmq.options import OnFailure
-from anvilmq.tooling import proto_values, retry_plans
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 

@@ -15,8 +15,8 @@ from anvilmq._producer.protocols import App
 from anvilmq._transport.routines import blocking
 from anvilmq.durations import Duration
 from anvilmq.rate_limits import RateLimit
-from anvilmq.tooling import proto_values
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc import proto_values
+from anvilmq.rpc.paging import all_pages
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 

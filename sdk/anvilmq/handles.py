@@ -25,7 +25,8 @@ from anvilmq.durations import Duration
 from anvilmq.job_info import Checkpoint, JobInfo, read_checkpoint
 from anvilmq.job_info import State as State  # noqa: PLC0414
 from anvilmq.job_info import state_of as state_of  # noqa: PLC0414
-from anvilmq.tooling import job_reasons, proto_values
+from anvilmq.management import job_reasons
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 _log: Final = logging.getLogger("anvilmq.producer")

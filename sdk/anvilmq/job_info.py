@@ -14,7 +14,8 @@ from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import JobType
 from anvilmq.admin import Admin
-from anvilmq.tooling import error_groups, proto_values
+from anvilmq.management import error_groups
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest, ListJobsResponse
 

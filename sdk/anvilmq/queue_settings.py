@@ -11,7 +11,7 @@ from anvilmq._codec import option_values
 from anvilmq.durations import Duration
 from anvilmq.options import JobOptions
 from anvilmq.rate_limits import RateLimit
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 
 _DEFAULT_MAX_COMPLETED: Final = 1_000_000

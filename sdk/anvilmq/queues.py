@@ -26,9 +26,9 @@ from anvilmq.job_info import (
     list_jobs,
 )
 from anvilmq.queue_settings import QueueSettings
+from anvilmq.rpc import proto_values
+from anvilmq.rpc.paging import all_pages
 from anvilmq.schedules import Owner
-from anvilmq.tooling import proto_values
-from anvilmq.tooling.paging import all_pages
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 

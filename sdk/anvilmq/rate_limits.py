@@ -10,7 +10,7 @@ import msgspec
 from anvilmq import durations
 from anvilmq._codec import option_values
 from anvilmq.durations import Duration
-from anvilmq.tooling import time_text
+from anvilmq_common import time_text
 from anvilmq_proto.v1 import types_pb2
 
 

@@ -45,10 +45,10 @@ from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.handles import State
 from anvilmq.jobs import JobDef
-from anvilmq.local.stubs import Stub, StubCall, StubRequest
-from anvilmq.tooling import proto_values
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc import proto_values
+from anvilmq.rpc.paging import all_pages
 from anvilmq.worker import Pool, Worker
+from anvilmq_local.stubs import Stub, StubCall, StubRequest
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 

@@ -13,8 +13,8 @@ import grpc
 import pytest
 
 from anvilmq import errors
-from anvilmq.manifests import pod_references
 from anvilmq_broker.backup.salvage import salvage
+from anvilmq_manifests import pod_references
 from anvilmq_proto.v1.types_pb2 import JobState
 from tests.compatibility import (
     killed_upgrade,

@@ -4,7 +4,7 @@ import asyncio
 import re
 import shlex
 
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.jobs.job import CLEANING
 from anvilmq_broker.domain.messages.adding import AddJobs

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
-from anvilmq.tooling.proto_values import enum_name
+from anvilmq.rpc.proto_values import enum_name
 from anvilmq_proto.v1.scheduler_service_pb2 import TickOutcome, TickSource
 
 ABSENT = "absent"

@@ -5,7 +5,7 @@ import copy
 import random
 from dataclasses import dataclass, field
 
-from anvilmq.tooling.proto_values import enum_name
+from anvilmq.rpc.proto_values import enum_name
 from anvilmq_broker.domain.messages.storage import RestoreOrigin
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_proto.v1.scheduler_service_pb2 import TickOutcome

@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq._worker import embedding
 from anvilmq.context import Job
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from anvilmq_broker.domain.errors import StorageFull
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire

@@ -1,6 +1,6 @@
 """Collects the complete manifests of the manual and the examples."""
 
-from anvilmq.manifests import parsing
+from anvilmq_manifests import parsing
 from tests.e2e.docs import snippets
 
 KINDS = ("FlowTemplate", "JobScheduler")

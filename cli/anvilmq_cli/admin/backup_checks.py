@@ -8,9 +8,9 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import time_text
 from anvilmq_cli.admin.findings import Finding
 from anvilmq_cli.output.messages import describe_error
+from anvilmq_common import time_text
 from anvilmq_proto.v1 import system_service_pb2 as system
 
 _LIST_TIMEOUT_S: Final = 30

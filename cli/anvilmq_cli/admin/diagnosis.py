@@ -12,9 +12,7 @@ from typing import Final
 from anvilmq import errors
 from anvilmq._transport.channel import is_local
 from anvilmq.admin import Admin
-from anvilmq.monitoring.problems import broker_rules, listing, snapshot
-from anvilmq.tooling import time_text, undone_ticks
-from anvilmq.tooling.connection import Settings, proxy_variable, versions
+from anvilmq.rpc.connection import Settings, proxy_variable, versions
 from anvilmq_cli import exits
 from anvilmq_cli.admin import gateway_checks, problem_findings
 from anvilmq_cli.admin.backup_checks import check_backups
@@ -25,6 +23,9 @@ from anvilmq_cli.admin.unknown_ticks import check_unknown_ticks
 from anvilmq_cli.calls.paging import fetch_all
 from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
+from anvilmq_common import time_text
+from anvilmq_monitoring import undone_ticks
+from anvilmq_monitoring.problems import broker_rules, listing, snapshot
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import msgspec
 
 if TYPE_CHECKING:
-    from anvilmq.monitoring.problems.model import Problem
+    from anvilmq_monitoring.problems.model import Problem
 
 MAX_NAMES: Final = 5
 

@@ -9,10 +9,10 @@ from functools import partial
 from typing import Final
 
 from anvilmq import errors
-from anvilmq.tooling import health, time_text
-from anvilmq.tooling.connection import Settings, tls
+from anvilmq.rpc.connection import Settings, tls
 from anvilmq_cli.admin.findings import Finding
-from anvilmq_common import certificate_dates
+from anvilmq_common import certificate_dates, time_text
+from anvilmq_monitoring import health
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 
 _BUSY_SHARE: Final = 0.8

@@ -17,8 +17,8 @@ from anvilmq_cli.input import times
 from anvilmq_cli.input.options import option
 
 if TYPE_CHECKING:
-    from anvilmq.monitoring.monitor import Monitor
-    from anvilmq.monitoring.notices.delivery import Receiver
+    from anvilmq_monitoring.monitor import Monitor
+    from anvilmq_monitoring.notices.delivery import Receiver
 
 _MIN_INTERVAL_MS: Final = 100
 
@@ -85,8 +85,8 @@ async def monitor(
     from anvilmq_common.install import needs_extra
 
     with needs_extra("http"):
-        from anvilmq.monitoring.monitor import Monitor, Options
-        from anvilmq.monitoring.notices.delivery import Refused
+        from anvilmq_monitoring.monitor import Monitor, Options
+        from anvilmq_monitoring.notices.delivery import Refused
     interval_ms = times.duration_ms("--interval", interval)
     if interval_ms < _MIN_INTERVAL_MS:
         raise exits.UsageError("--interval", f"must be at least 100ms, got {interval}")
@@ -129,8 +129,8 @@ async def _run_until_stopped(sender: Monitor, interval_s: float) -> None:
 
 def _read_receiver(url_file: Path | None, authorization_file: Path | None, format: str) -> Receiver:
     """Return the receiver. Raises UsageError, whose message never has the URL."""
-    from anvilmq.monitoring.notices.bodies import Format
-    from anvilmq.monitoring.notices.delivery import parse_receiver
+    from anvilmq_monitoring.notices.bodies import Format
+    from anvilmq_monitoring.notices.delivery import parse_receiver
 
     if format not in Format:
         raise exits.UsageError("--format", f"must be one of {', '.join(Format)}, got {format!r}")

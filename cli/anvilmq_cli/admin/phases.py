@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from anvilmq_cli.output.progress import Progress
 
 if TYPE_CHECKING:
-    from anvilmq.tooling.connection import Clock
+    from anvilmq.rpc.connection import Clock
     from anvilmq_cli.output.terminal import Terminal
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from anvilmq.monitoring.problems.model import Kind, Problem
 from anvilmq_cli.admin.findings import Finding
+from anvilmq_monitoring.problems.model import Kind, Problem
 
 CHECKS: Final = {
     Kind.UNREACHABLE: "connection",

@@ -8,10 +8,9 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import time_text
 from anvilmq_cli.admin.findings import Finding, list_names
 from anvilmq_cli.calls.paging import fetch_all
-from anvilmq_common import ticks
+from anvilmq_common import ticks, time_text
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1 import types_pb2 as types

@@ -9,7 +9,10 @@ from typing import Final, NamedTuple
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import flow_steps, job_reasons, proto_values, time_text
+from anvilmq.management import job_reasons
+from anvilmq.rpc import proto_values
+from anvilmq_common import time_text
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1.flow_template_service_pb2 import GetFlowTemplateRequest
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
 from anvilmq_proto.v1.types_pb2 import Job

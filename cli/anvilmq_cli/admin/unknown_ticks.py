@@ -7,7 +7,7 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.paging import all_pages
 from anvilmq_cli.admin.findings import Finding, list_names
 from anvilmq_cli.calls.paging import fetch_all
 from anvilmq_proto.v1.scheduler_service_pb2 import (

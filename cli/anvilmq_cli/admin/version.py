@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.rpc import proto_values
 from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import option
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.output.printer import Format
+from anvilmq_common import time_text
 
 
 async def version(

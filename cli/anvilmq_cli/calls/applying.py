@@ -8,11 +8,11 @@ from itertools import batched
 from typing import TYPE_CHECKING
 
 from anvilmq import errors
-from anvilmq.manifests import inline
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli import exits
 from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output.messages import describe_error
+from anvilmq_manifests import inline
+from anvilmq_manifests.specs import ManifestError
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

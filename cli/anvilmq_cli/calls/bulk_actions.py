@@ -9,11 +9,11 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
-from anvilmq.tooling.action_pages import ActionPages, ActionResult, Request
-from anvilmq.tooling.confirmations import Targets
+from anvilmq.management.action_pages import ActionPages, ActionResult, Request
 from anvilmq_cli import exits
 from anvilmq_cli.output.printer import Format
 from anvilmq_cli.output.progress import Progress
+from anvilmq_operations.consent.confirmations import Targets
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
 if TYPE_CHECKING:

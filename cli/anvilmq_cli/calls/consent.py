@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from anvilmq import errors
-from anvilmq.tooling import retry_consent, tick_history
+from anvilmq.management import tick_history
 from anvilmq_cli import exits
+from anvilmq_operations.consent import retry_consent
 from anvilmq_proto.v1.flow_template_service_pb2 import (
     RunFlowTemplateRequest,
     RunFlowTemplateResponse,

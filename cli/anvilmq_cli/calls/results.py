@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.rpc import proto_values
 from anvilmq_cli import exits
 from anvilmq_cli.calls.retrying import Retrier
 from anvilmq_cli.calls.waiting import LogReader, Waiter
 from anvilmq_cli.output import job_views
+from anvilmq_common import time_text
 from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
-from anvilmq.tooling.connection import retry
+from anvilmq.rpc.connection import retry
 
 if TYPE_CHECKING:
-    from anvilmq.tooling.connection import Clock
+    from anvilmq.rpc.connection import Clock
 
 RETRY_BUDGET_S: Final = 60.0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import values
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
 from anvilmq.admin import CALL_S
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from anvilmq_proto.v1.job_service_pb2 import ListJobLogsRequest, WaitJobRequest, WaitJobResponse
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_DELAYED, JOB_STATE_WAITING, JOB_VIEW_FULL
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from anvilmq.admin import Admin
-    from anvilmq.tooling.connection import Clock
+    from anvilmq.rpc.connection import Clock
     from anvilmq_cli.calls.retrying import Retrier
     from anvilmq_proto.v1.types_pb2 import Job, JobLogLine
 

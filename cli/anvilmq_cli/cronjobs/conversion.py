@@ -9,11 +9,11 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import inline, pitfalls, schema
-from anvilmq.manifests.resources import JOB_SCHEDULER
-from anvilmq.manifests.specs import ManifestError
-from anvilmq.manifests.validation import API_VERSION
 from anvilmq_cli.cronjobs.cronjob_files import FailureRule, Metadata, Source
+from anvilmq_manifests import inline, pitfalls, schema
+from anvilmq_manifests.resources import JOB_SCHEDULER
+from anvilmq_manifests.specs import ManifestError
+from anvilmq_manifests.validation import API_VERSION
 
 Manifest = dict[str, Any]
 

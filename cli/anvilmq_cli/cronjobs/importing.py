@@ -9,8 +9,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from anvilmq.manifests.specs import ManifestError
-from anvilmq.tooling import yaml_text
 from anvilmq_cli import exits
 from anvilmq_cli.cronjobs import cronjob_files
 from anvilmq_cli.cronjobs.conversion import (
@@ -23,6 +21,8 @@ from anvilmq_cli.cronjobs.conversion import (
     manifest,
 )
 from anvilmq_cli.input import files
+from anvilmq_manifests import yaml_text
+from anvilmq_manifests.specs import ManifestError
 
 if TYPE_CHECKING:
     from anvilmq_cli.output.terminal import Terminal

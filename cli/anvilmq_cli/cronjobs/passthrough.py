@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from anvilmq.manifests.specs import ManifestError
-from anvilmq.tooling import yaml_text
 from anvilmq_cli import exits
 from anvilmq_cli.cronjobs import cronjob_files, importing
 from anvilmq_cli.cronjobs.conversion import Conversion, Manifest, Options, Unsupported
 from anvilmq_cli.input import files
+from anvilmq_manifests import yaml_text
+from anvilmq_manifests.specs import ManifestError
 
 if TYPE_CHECKING:
     from anvilmq_cli.output.terminal import Terminal

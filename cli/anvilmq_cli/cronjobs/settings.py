@@ -11,10 +11,10 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import validation
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import documents
+from anvilmq_manifests import validation
+from anvilmq_manifests.specs import ManifestError
 
 _VARIABLES: Final = ("VALUES", "VALUES_FILES", "RELEASE_NAME", "EXCLUDE", "HISTORY", "TIME_ZONE")
 _PARAMETERS: Final = {

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from anvilmq.tooling import flow_steps, proto_values, time_text
+from anvilmq.rpc import proto_values
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column, one_line
+from anvilmq_common import time_text
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import Approval, StepData
 

@@ -98,9 +98,9 @@ def add(
       parent: album
       job: {queue: images, name: resize, data: {url: "https://example.org/cat.png"}}
     """
-    from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import documents
+    from anvilmq_manifests.specs import ManifestError
 
     trees: list[pb.types.FlowNode] = []
     entries = documents.read([file], cli.terminal, flow_files.to_tree)
@@ -334,8 +334,9 @@ async def list_flows(
     **flags: Unpack[PageFlags],
 ) -> None:
     """List flows, newest first."""
-    from anvilmq.tooling import failed_steps, flow_steps, run_parameters, run_times
+    from anvilmq.management import run_times
     from anvilmq_cli.flows import views
+    from anvilmq_operations.descriptions import failed_steps, flow_steps, run_parameters
 
     words = values.split_lists("--state", state)
     names = [
@@ -379,8 +380,8 @@ async def list_flows(
 
 async def get_flow(cli: Cli, flow_id: RootId) -> int:
     """Show a flow's state, parameters, job counts and timestamps."""
-    from anvilmq.tooling import run_parameters
     from anvilmq_cli.flows import views
+    from anvilmq_operations.descriptions import run_parameters
 
     async with cli.admin() as admin:
         response = await admin.batch_get_flows(pb.flow.BatchGetFlowsRequest(flow_ids=[flow_id]))

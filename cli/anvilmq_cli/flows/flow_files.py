@@ -5,16 +5,16 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import (
+from anvilmq_cli.input import manifest_warnings
+from anvilmq_manifests import (
     convert,
     foreign_references,
     inline,
     validation,
     workspaces,
 )
-from anvilmq.manifests.pitfalls import unused_parameters
-from anvilmq.manifests.specs import ManifestError, TemplateSpec
-from anvilmq_cli.input import manifest_warnings
+from anvilmq_manifests.pitfalls import unused_parameters
+from anvilmq_manifests.specs import ManifestError, TemplateSpec
 from anvilmq_proto.v1.flow_template_service_pb2 import UPDATE_POLICY_NEW_RUNS, FlowTemplate
 from anvilmq_proto.v1.types_pb2 import FlowNode
 

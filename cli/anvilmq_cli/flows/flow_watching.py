@@ -8,12 +8,13 @@ import shutil
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Self
 
-from anvilmq.tooling import flow_steps, job_reasons
+from anvilmq.management import job_reasons
 from anvilmq_cli import exits
 from anvilmq_cli.calls.results import create_waiter
 from anvilmq_cli.flows import graph_views, tree_views, views
 from anvilmq_cli.output import tables
 from anvilmq_cli.output.terminal import escape_controls
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from anvilmq.tooling import flow_steps, job_reasons, proto_values, time_text
-from anvilmq.tooling.flow_steps import FlowStep
+from anvilmq.management import job_reasons
+from anvilmq.rpc import proto_values
 from anvilmq_cli.flows import tree_views
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.tables import one_line, truncate, width
+from anvilmq_common import time_text
+from anvilmq_operations.descriptions import flow_steps
+from anvilmq_operations.descriptions.flow_steps import FlowStep
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import types_pb2 as types
 

@@ -66,7 +66,7 @@ class LogPrinter:
 
     async def print_new_lines(self) -> None:
         """Print the log lines that are new since the last call, job by job in starting order."""
-        from anvilmq.tooling import failed_steps
+        from anvilmq_operations.descriptions import failed_steps
 
         # Use ListJobs, because GetFlow leaves out some items of a large loop.
         request = pb.job.ListJobsRequest(

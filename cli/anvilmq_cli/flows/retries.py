@@ -15,7 +15,7 @@ from anvilmq_cli.output.printer import Format
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
-    from anvilmq.tooling.retry_consent import Accepts
+    from anvilmq_operations.consent.retry_consent import Accepts
 
     _Response = pb.flow.RetryFlowResponse | pb.job.RetryJobResponse | pb.flow.PlanRetryResponse
 
@@ -86,8 +86,8 @@ async def retry(
     \b
     anvilmq flow retry ID --done pay.0 --result 5 --done pay.1 --result 6
     """
-    from anvilmq.tooling import retry_consent
     from anvilmq_cli.calls import consent
+    from anvilmq_operations.consent import retry_consent
 
     if len(set(from_step or ())) > 1:
         raise exits.UsageError(
@@ -117,8 +117,8 @@ async def _confirm_warnings(
     cli: Cli, admin: Admin, flow_id: str, options: _Options
 ) -> pb.types.Confirmation | None:
     """Ask a terminal about the warnings of a flow's retry. Raises CommandExit if it declines."""
-    from anvilmq.tooling import retry_consent
     from anvilmq_cli.calls import consent
+    from anvilmq_operations.consent import retry_consent
 
     if options.dry_run or options.force:
         return None
@@ -134,8 +134,9 @@ async def _send(
     admin: Admin, flow_id: str, options: _Options, confirmed: pb.types.Confirmation | None = None
 ) -> _Response:
     """Retry one flow, or fetch its plan in a dry run."""
-    from anvilmq.tooling import retry_consent, retry_plans
+    from anvilmq.management import retry_plans
     from anvilmq_cli.input import step_lookup
+    from anvilmq_operations.consent import retry_consent
 
     request: pb.flow.RetryFlowRequest | pb.job.RetryJobRequest
     if options.first_step is None:
@@ -248,7 +249,7 @@ def _print_flow_retry(
     """Print the steps that a retry marked as done, the number of jobs that it retried, and its
     warnings.
     """
-    from anvilmq.tooling import retry_plans
+    from anvilmq.management import retry_plans
 
     parts = []
     if marked := [name for name in done_steps if name not in response.already_done_steps]:
@@ -267,7 +268,7 @@ def _print_flow_retry(
 
 def _print_plan(cli: Cli, plan: pb.flow.PlanRetryResponse, flow_id: str, prefix: str) -> None:
     """Print what a retry would do, for --dry-run."""
-    from anvilmq.tooling import retry_plans
+    from anvilmq.management import retry_plans
 
     steps = retry_plans.steps_to_run(plan)
     if cli.printer.format is Format.NAME:
@@ -309,7 +310,7 @@ def _print_warnings(
     `pinned_templates` are the templates whose current revision the retried run switches to.
     `later_steps` ran after the failure, and the retry does not undo them.
     """
-    from anvilmq.tooling import job_reasons
+    from anvilmq.management import job_reasons
 
     if response.pinned_templates:
         cli.terminal.note(job_reasons.repinned(response.pinned_templates, is_applied=is_applied))

@@ -44,9 +44,9 @@ async def steps(
     An arrow points from the steps that a step waits for. This works for both graphs and trees.
     `-o name` lists the job ID of each step, and with --all also those inside loops and templates.
     """
-    from anvilmq.tooling import flow_steps
     from anvilmq_cli.flows import flow_watching
     from anvilmq_cli.input import step_lookup
+    from anvilmq_operations.descriptions import flow_steps
 
     async with cli.admin() as admin:
         response = await step_lookup.fetch(admin, flow_id)

@@ -6,7 +6,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from anvilmq.errors import CallError
-from anvilmq.tooling import proto_values, run_times
+from anvilmq.management import run_times
+from anvilmq.rpc import proto_values
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.flows import views
 from anvilmq_cli.input import times, values

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from anvilmq.admin import Admin
-    from anvilmq.manifests.workspaces import Outline
     from anvilmq_cli.input.documents import Entry
     from anvilmq_cli.output.lint_report import Verdict
+    from anvilmq_manifests.workspaces import Outline
 
 TemplateName = Annotated[str, argument("NAME", "Template name.")]
 
@@ -85,7 +85,7 @@ async def apply(
       parent: publish
       job: {queue: catalogue, name: load, data: {parts: $(params.parts)}}
     """
-    from anvilmq.tooling import job_reasons
+    from anvilmq.management import job_reasons
     from anvilmq_cli.calls import applying
     from anvilmq_cli.flows import views
 
@@ -141,10 +141,10 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
     invalid. It reports the first error in each template, as a broker with the default size limits
     would, and warns of likely mistakes.
     """
-    from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import documents, pool_lint, queue_lint, run_lint
     from anvilmq_cli.output import lint_report
+    from anvilmq_manifests.specs import ManifestError
 
     all_entries = documents.read(files, cli.terminal, flow_files.to_template, skim_foreign=True)
     entries = documents.skip_other_resources(all_entries, "FlowTemplate", cli.terminal)
@@ -193,10 +193,10 @@ def render(
     \b
     anvilmq flow template render import.yaml -p day=2026-11-30 -o yaml
     """
-    from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.calls import template_parameters
     from anvilmq_cli.flows import template_values
     from anvilmq_cli.input import template_rules
+    from anvilmq_manifests.specs import ManifestError
 
     entries = _entries(cli, [file])
     if len(entries) > 1:
@@ -227,10 +227,10 @@ def _entries(cli: Cli, files: list[str]) -> list[Entry[pb.template.FlowTemplate]
 
 
 def _verdict(entry: Entry[pb.template.FlowTemplate], outlines: Mapping[str, Outline]) -> Verdict:
-    from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import template_rules
     from anvilmq_cli.output.lint_report import Verdict
+    from anvilmq_manifests.specs import ManifestError
 
     if isinstance(entry.value, ManifestError):
         return Verdict(entry.where, str(entry.value))

@@ -6,9 +6,10 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from anvilmq.tooling import job_reasons, time_text
+from anvilmq.management import job_reasons
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.tables import one_line, truncate
+from anvilmq_common import time_text
 from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:

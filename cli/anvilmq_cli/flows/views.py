@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from anvilmq.tooling import flow_steps, job_reasons, proto_values, run_times, time_text
+from anvilmq.management import job_reasons, run_times
+from anvilmq.rpc import proto_values
 from anvilmq_cli.flows import graph_views
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
+from anvilmq_common import time_text
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import types_pb2 as types

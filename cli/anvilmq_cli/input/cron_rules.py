@@ -2,11 +2,11 @@
 requires the `broker` extra.
 """
 
-from anvilmq.manifests import convert
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.gateway import offline
 from anvilmq_cli.input.template_rules import as_manifest_error
+from anvilmq_manifests import convert
+from anvilmq_manifests.specs import ManifestError
 from anvilmq_proto.v1.scheduler_service_pb2 import (
     PreviewScheduleRequest,
     PreviewScheduleResponse,

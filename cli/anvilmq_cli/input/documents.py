@@ -10,12 +10,12 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import field_paths, parsing, validation, yaml_loader
-from anvilmq.manifests.resources import GROUP
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import files
 from anvilmq_cli.output.terminal import Terminal
+from anvilmq_manifests import field_paths, parsing, validation, yaml_loader
+from anvilmq_manifests.resources import GROUP
+from anvilmq_manifests.specs import ManifestError
 
 _KINDS: Final = ("Broker", "FlowRun", "FlowTemplate", "JobScheduler", "Queue", "WorkerPool")
 _CHECKING_COMMANDS: Final = {

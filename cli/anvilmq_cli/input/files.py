@@ -8,8 +8,8 @@ from anvilmq_cli.output.terminal import Terminal
 
 def read(flag: str, path: str, terminal: Terminal) -> bytes:
     """Read a whole file, or stdin if the path is "-". Errors are reported against `flag`."""
-    from anvilmq.manifests import parsing
-    from anvilmq.manifests.specs import ManifestError
+    from anvilmq_manifests import parsing
+    from anvilmq_manifests.specs import ManifestError
 
     try:
         if path != "-":

@@ -333,7 +333,7 @@ def from_line(line: bytes, queue: str, name: str | None) -> pb.types.JobSpec:
     If `name` is set, the line is the payload. Otherwise it is a JobSpec in protobuf JSON, except
     that `data` holds any JSON value and `dataBase64` holds a binary payload.
     """
-    from anvilmq.manifests import parsing
+    from anvilmq_manifests import parsing
 
     if wrong_encoding := parsing.encoding_problem(line):
         raise LineError(wrong_encoding)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from anvilmq.manifests import admission, pitfalls, pod_checks, validation
-from anvilmq.manifests.specs import ManifestError
-from anvilmq.manifests.workspaces import Outline
+from anvilmq_manifests import admission, pitfalls, pod_checks, validation
+from anvilmq_manifests.specs import ManifestError
+from anvilmq_manifests.workspaces import Outline
 
 
 def collect(

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from anvilmq.manifests import admission, pitfalls
-from anvilmq.manifests.resources import WORKER_POOL
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output.lint_report import Verdict
+from anvilmq_manifests import admission, pitfalls
+from anvilmq_manifests.resources import WORKER_POOL
+from anvilmq_manifests.specs import ManifestError
 
 
 def check_pools[T](entries: list[Entry[T]]) -> tuple[list[Entry[T]], list[Verdict]]:

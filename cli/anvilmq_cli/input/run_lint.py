@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from anvilmq.manifests import recreate_policy
-from anvilmq.manifests.resources import FLOW_RUN
 from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output.lint_report import Verdict
+from anvilmq_manifests import recreate_policy
+from anvilmq_manifests.resources import FLOW_RUN
 
 
 def check_runs[T](entries: list[Entry[T]]) -> list[Verdict]:

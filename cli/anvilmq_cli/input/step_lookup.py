@@ -6,8 +6,10 @@ import contextlib
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
-from anvilmq.tooling import flow_steps, job_reasons, proto_values
+from anvilmq.management import job_reasons
+from anvilmq.rpc import proto_values
 from anvilmq_cli import exits
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import FlowTree, GetFlowResponse
 

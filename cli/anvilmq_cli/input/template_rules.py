@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_broker.gateway import offline
+from anvilmq_manifests.specs import ManifestError
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 

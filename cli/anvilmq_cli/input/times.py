@@ -38,7 +38,7 @@ class Moment(NamedTuple):
 
     def in_zone(self, time_zone: str) -> date:
         """Return the date or time that the option means in a zone, which is UTC if it is empty."""
-        from anvilmq.tooling import run_times, tick_history
+        from anvilmq.management import run_times, tick_history
 
         if self.days_ahead is None:
             return self.value
@@ -48,7 +48,7 @@ class Moment(NamedTuple):
 
     def to_ms(self, time_zone: str) -> int:
         """Return Unix milliseconds. Raises UsageError if the local time is ambiguous."""
-        from anvilmq.tooling import run_times
+        from anvilmq.management import run_times
 
         try:
             return run_times.to_ms(self.flag, self.in_zone(time_zone), time_zone)

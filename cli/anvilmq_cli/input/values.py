@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import files
 
@@ -102,7 +102,7 @@ def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
     """Raise UsageError unless the data is valid JSON. `source` says where it came from, and
     `remedy` can be empty.
     """
-    from anvilmq.manifests import parsing
+    from anvilmq_manifests import parsing
 
     if wrong_encoding := parsing.encoding_problem(data):
         raise UsageError(flag, f"{source} {wrong_encoding}")

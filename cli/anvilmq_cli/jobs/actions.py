@@ -15,9 +15,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import confirmations, job_reasons, retry_consent, retry_plans
-from anvilmq.tooling.action_pages import ActionResult, FilterRequest
-from anvilmq.tooling.flow_steps import RUNNING_STATES
+from anvilmq.management import job_reasons, retry_plans
+from anvilmq.management.action_pages import ActionResult, FilterRequest
 from anvilmq_cli import exits
 from anvilmq_cli.calls import consent
 from anvilmq_cli.calls.bulk_actions import (
@@ -36,6 +35,8 @@ from anvilmq_cli.jobs import filters
 from anvilmq_cli.output import planned_runs
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.output.printer import Format
+from anvilmq_operations.consent import confirmations, retry_consent
+from anvilmq_operations.descriptions.flow_steps import RUNNING_STATES
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.job_service_pb2 import (
     CancelJobRequest,

@@ -25,8 +25,8 @@ from anvilmq_cli.output.progress import Progress
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
-    from anvilmq.tooling.retry_consent import Accepts
     from anvilmq_cli.jobs.actions import Action
+    from anvilmq_operations.consent.retry_consent import Accepts
 
 JobId = Annotated[str, argument("ID", "Job ID.")]
 ForceRetry = Annotated[
@@ -127,7 +127,7 @@ async def errors(cli: Cli, **flags: Unpack[FilterFlags]) -> None:
     anvilmq job errors --queue mail
     anvilmq job retry --queue mail --error-group 'ConnectionError: refused by *'
     """
-    from anvilmq.tooling import error_groups
+    from anvilmq.management import error_groups
     from anvilmq_cli.output import job_views
 
     now = cli.now_ms()
@@ -150,7 +150,7 @@ async def get_job(cli: Cli, job_id: JobId) -> None:
 
 async def why(cli: Cli, job_id: JobId) -> None:
     """Explain why a job is in its current state."""
-    from anvilmq.tooling import job_reasons
+    from anvilmq.management import job_reasons
     from anvilmq_cli.input import step_lookup
     from anvilmq_cli.output import job_views
 
@@ -361,8 +361,8 @@ def _consent(
     cli: Cli, job_ids: list[str] | None, force: bool, include_compensated: bool, dry_run: bool
 ) -> Accepts:
     """Return the consent that the options of a retry or a redrive give."""
-    from anvilmq.tooling import retry_consent
     from anvilmq_cli.calls import consent
+    from anvilmq_operations.consent import retry_consent
 
     if force and not job_ids:
         raise exits.UsageError(

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.rpc import proto_values
 from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import QueueName, argument, option
 from anvilmq_cli.output.printer import View
+from anvilmq_common import time_text
 
 DeduplicationId = Annotated[str, argument("ID", "Deduplication ID.")]
 

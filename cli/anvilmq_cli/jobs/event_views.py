@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.rpc import proto_values
 from anvilmq_cli.output.job_views import payload_text
 from anvilmq_cli.output.printer import Format, Printer
 from anvilmq_cli.output.terminal import Terminal, escape_controls
+from anvilmq_common import time_text
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.event_service_pb2 import Event, EventKind, WatchEventsResponse
 

@@ -105,7 +105,7 @@ async def events(
 async def _print_events(
     cli: Cli, admin: Admin, request: pb.event.WatchEventsRequest, limit: int | None
 ) -> None:
-    from anvilmq.tooling import watching
+    from anvilmq.rpc import watching
     from anvilmq_cli.jobs import event_views
 
     responses = watching.follow(

@@ -14,10 +14,10 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from anvilmq.manifests import parsing
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import files
 from anvilmq_cli.output.terminal import Terminal
+from anvilmq_manifests import parsing
 
 MAX_LINE_BYTES: Final = 15 << 20
 """Slightly less than the broker's limit on one request."""

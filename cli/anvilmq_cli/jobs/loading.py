@@ -19,13 +19,13 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from anvilmq import errors
-from anvilmq.manifests.field_paths import camel_case
-from anvilmq.tooling.connection import retry
+from anvilmq.rpc.connection import retry
 from anvilmq_cli import exits
 from anvilmq_cli.calls.retrying import RETRY_BUDGET_S, Retrier
 from anvilmq_cli.input import job_specs
 from anvilmq_cli.jobs.json_lines import MAX_LINE_BYTES, Line, Source
 from anvilmq_cli.output.progress import Progress
+from anvilmq_manifests.field_paths import camel_case
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1.types_pb2 import JobSpec
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Unpack
 
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.rpc import proto_values
 from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
@@ -12,6 +12,7 @@ from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import QueueName, argument, option
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
+from anvilmq_common import time_text
 
 Name = Annotated[str, argument("NAME", "Job name.")]
 Key = Annotated[str, argument("KEY", "Idempotency key.")]

@@ -8,11 +8,11 @@ from collections.abc import Collection, Sequence
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.local import patterns, stubs
-from anvilmq.local.patterns import Coverage
-from anvilmq.local.steps import Step
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.output.terminal import Terminal
+from anvilmq_local import patterns, stubs
+from anvilmq_local.patterns import Coverage
+from anvilmq_local.steps import Step
 from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest, ListApprovalsRequest
 
 _POLL_S = 0.1

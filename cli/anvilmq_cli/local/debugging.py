@@ -8,17 +8,17 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from anvilmq.local import exporting, fixtures
-from anvilmq.tooling import retry_plans
+from anvilmq.management import retry_plans
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local import wrapping
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.local.saved_runs import Record
 from anvilmq_cli.local.starting import Request
+from anvilmq_local import exporting, fixtures
 
 if TYPE_CHECKING:
-    from anvilmq.local.engine.pods import Node
+    from anvilmq_local.engine.pods import Node
 
 
 class Debugger:
@@ -46,7 +46,7 @@ class Debugger:
 
     async def attach(self, node: Node, record: Record, *, keeps_steps: bool) -> None:
         """Prepare the node, before any step starts. `keeps_steps` means that some are done."""
-        from anvilmq.local.engine.images import Image
+        from anvilmq_local.engine.images import Image
 
         node.keeps_failed_pods = self._request.shell
         files = node.workspace_files
@@ -120,7 +120,7 @@ class Debugger:
 
     async def open_shell(self, node: Node, failed: dict[str, str]) -> None:
         """If --shell is set, open one for the first of the `failed` paths, which are by job ID."""
-        from anvilmq.local.engine import shell
+        from anvilmq_local.engine import shell
 
         if not self._request.shell:
             return

@@ -15,10 +15,6 @@ import msgspec
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.app import Anvil
-from anvilmq.local import applying, routing, steps
-from anvilmq.local.runner import Runner
-from anvilmq.local.stubs import join_paths
-from anvilmq.manifests.resources import FLOW_RUN, JOB_SCHEDULER
 from anvilmq_cli import exits
 from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_cli.context import Cli
@@ -27,11 +23,15 @@ from anvilmq_cli.local import plan as plans
 from anvilmq_cli.local import selection, session, stub_notes, wrapping
 from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_cli.local.reporting import StepPrinter
+from anvilmq_local import applying, routing, steps
+from anvilmq_local.runner import Runner
+from anvilmq_local.stubs import join_paths
+from anvilmq_manifests.resources import FLOW_RUN, JOB_SCHEDULER
 from anvilmq_proto.v1.job_service_pb2 import CancelJobsRequest, JobFilter
 from anvilmq_proto.v1.scheduler_service_pb2 import DeleteSchedulerRequest
 
 if TYPE_CHECKING:
-    from anvilmq.local.engine.pods import Node
+    from anvilmq_local.engine.pods import Node
 
 _SWEEP_S: Final = 5.0
 _STATE_FILE: Final = "manifests.json"
@@ -192,7 +192,7 @@ class DevManifests:
 
     async def _sweep_workspaces(self, node: Node) -> None:
         """Remove the expired workspace volumes periodically, until cancelled."""
-        from anvilmq.local.engine import connection
+        from anvilmq_local.engine import connection
 
         while True:
             # Ignore errors, because the next sweep tries again.

@@ -6,15 +6,15 @@ import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from anvilmq.local.bundle import Bundle, Resource
-from anvilmq.local.steps import Step, Target
-from anvilmq.local.stubs import Stub
-from anvilmq.manifests import definitions, inline, pod_references, resources, specs, strings
-from anvilmq.manifests.resources import CONFIG_MAP, FLOW_TEMPLATE, QUEUE, WORKER_POOL
 from anvilmq_cli import exits
 from anvilmq_cli.input import values
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.local.saved_runs import Outline
+from anvilmq_local.bundle import Bundle, Resource
+from anvilmq_local.steps import Step, Target
+from anvilmq_local.stubs import Stub
+from anvilmq_manifests import definitions, inline, pod_references, resources, specs, strings
+from anvilmq_manifests.resources import CONFIG_MAP, FLOW_TEMPLATE, QUEUE, WORKER_POOL
 
 _EDITABLE_IN_SPEC: Final = ("podDefaults", "allowedNames")
 _EDITABLE_IN_JOB: Final = ("pod", "http", "workspace", *inline.POD_OPTIONS)

@@ -7,18 +7,18 @@ import json
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from anvilmq.local.bundle import Bundle, Resource
-from anvilmq.local.in_process import Broker
-from anvilmq.manifests.resources import FLOW_TEMPLATE
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local import edits, wrapping
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.local.reporting import StepPrinter
 from anvilmq_cli.local.saved_runs import MAX_AGE_MS, MAX_RUNS, Key, Record, SavedJob, SavedRuns
+from anvilmq_local.bundle import Bundle, Resource
+from anvilmq_local.in_process import Broker
+from anvilmq_manifests.resources import FLOW_TEMPLATE
 
 if TYPE_CHECKING:
-    from anvilmq.local.engine.pods import Node
+    from anvilmq_local.engine.pods import Node
 
 _KEEP_FAILED_S: Final = 365 * 86_400
 """The limits on saved runs apply instead, even to a run that is resumed again and again."""
@@ -51,7 +51,7 @@ def record_jobs(record: Record, plan: Plan, printer: StepPrinter, kept: set[str]
 
 async def check_volumes(node: Node, record: Record) -> None:
     """Raise UsageError if the engine lacks a workspace of a saved run."""
-    from anvilmq.local.engine import stores
+    from anvilmq_local.engine import stores
 
     missing = set(record.volumes) - set(await stores.list_volumes(node.engine, record.store_id))
     if missing:
@@ -67,7 +67,7 @@ async def keep_volumes(cli: Cli, node: Node, record: Record, *, keeps_all: bool)
 
     As in a cluster, that of a completed run or nested run is removed, unless `keeps_all` is set.
     """
-    from anvilmq.local.engine import stores
+    from anvilmq_local.engine import stores
 
     if keeps_all:
         record.volumes = await stores.list_volumes(node.engine, record.store_id)
@@ -79,7 +79,7 @@ async def keep_volumes(cli: Cli, node: Node, record: Record, *, keeps_all: bool)
 
 async def remove_volumes(node: Node, record: Record) -> None:
     """Remove the workspaces of a run that has completed."""
-    from anvilmq.local.engine import stores
+    from anvilmq_local.engine import stores
 
     await stores.remove_volumes(node.engine, record.store_id)
 
@@ -107,7 +107,7 @@ async def tidy(
             saved_runs.supersede(completed.key, except_id=completed.store_id)
         saved_runs.prune(cli.now_ms())
         if node is not None:
-            from anvilmq.local.engine import stores
+            from anvilmq_local.engine import stores
 
             for store_id in list(saved_runs.discarded(node.engine.identity)):
                 names = await stores.list_volumes(node.engine, store_id)

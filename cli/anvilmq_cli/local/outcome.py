@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from anvilmq.tooling import flow_steps, proto_values, retry_plans, time_text
-from anvilmq.tooling.flow_steps import FlowStep
+from anvilmq.management import retry_plans
+from anvilmq.rpc import proto_values
 from anvilmq_cli import exits
 from anvilmq_cli.calls import results
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local import wrapping
 from anvilmq_cli.local.reporting import StepPrinter
 from anvilmq_cli.output import job_views, tables
+from anvilmq_common import time_text
+from anvilmq_operations.descriptions import flow_steps
+from anvilmq_operations.descriptions.flow_steps import FlowStep
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import FlowTree
 

@@ -13,19 +13,19 @@ from typing import NamedTuple
 
 import msgspec
 
-from anvilmq.local import bundle as bundles
-from anvilmq.local import preflight, steps
-from anvilmq.local.bundle import Bundle, Resource
-from anvilmq.local.steps import DefinedHandler, Step, Target
-from anvilmq.local.stubs import Stub, Stubs
-from anvilmq.manifests import pod_checks
-from anvilmq.manifests.resources import WORKER_POOL
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli import exits
 from anvilmq_cli.input import files, values
 from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_common.install import needs_extra
+from anvilmq_local import bundle as bundles
+from anvilmq_local import preflight, steps
+from anvilmq_local.bundle import Bundle, Resource
+from anvilmq_local.steps import DefinedHandler, Step, Target
+from anvilmq_local.stubs import Stub, Stubs
+from anvilmq_manifests import pod_checks
+from anvilmq_manifests.resources import WORKER_POOL
+from anvilmq_manifests.specs import ManifestError
 
 
 class Plan(NamedTuple):

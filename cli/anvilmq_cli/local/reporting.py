@@ -12,16 +12,17 @@ from typing import Any, Final, NamedTuple
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.context import Job
-from anvilmq.local.attempts import Listener
-from anvilmq.local.patterns import ANY_INDEX
-from anvilmq.local.step_names import Names
-from anvilmq.local.stubs import Stub
 from anvilmq.outcomes import Outcome
-from anvilmq.tooling import time_text, yaml_text
 from anvilmq_cli.context import Cli
 from anvilmq_cli.flows.logs import LogPrinter
 from anvilmq_cli.local import wrapping
 from anvilmq_cli.local.plan import Plan
+from anvilmq_common import time_text
+from anvilmq_local.attempts import Listener
+from anvilmq_local.patterns import ANY_INDEX
+from anvilmq_local.step_names import Names
+from anvilmq_local.stubs import Stub
+from anvilmq_manifests import yaml_text
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
 
@@ -189,7 +190,7 @@ def _handler_traceback(error: Exception) -> str:
     frames = error.__traceback__
     while frames is not None:
         module = frames.tb_frame.f_globals.get("__name__", "")
-        if module.partition(".")[0] not in ("anvilmq", "contextlib"):
+        if module.partition(".")[0] not in ("anvilmq", "anvilmq_local", "contextlib"):
             break
         frames = frames.tb_next
     return "".join(traceback.format_exception(type(error), error, frames))

@@ -7,9 +7,8 @@ from collections.abc import Iterable, Sequence
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.local import patterns, stubs
-from anvilmq.tooling import flow_steps, retry_plans
-from anvilmq.tooling.paging import all_pages
+from anvilmq.management import retry_plans
+from anvilmq.rpc.paging import all_pages
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local import edits, wrapping
@@ -17,6 +16,8 @@ from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.local.saved_runs import Record, SavedJob
 from anvilmq_cli.local.starting import Request
+from anvilmq_local import patterns, stubs
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
 from anvilmq_proto.v1.job_service_pb2 import (

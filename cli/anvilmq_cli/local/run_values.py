@@ -10,12 +10,12 @@ import json
 from typing import Any
 
 from anvilmq.admin import Admin
-from anvilmq.local.runner import AddedValues
 from anvilmq_cli import exits
 from anvilmq_cli.local import edits
 from anvilmq_cli.local.saved_runs import Outline, Record
 from anvilmq_common import references as grammar
 from anvilmq_common import run_placeholders
+from anvilmq_local.runner import AddedValues
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 
 

@@ -18,10 +18,10 @@ from typing import Final
 
 import msgspec
 
-from anvilmq.local.engine import settings
-from anvilmq.local.file_history import FileHistory
-from anvilmq.local.step_names import Names
 from anvilmq_cli import exits
+from anvilmq_local.engine import settings
+from anvilmq_local.file_history import FileHistory
+from anvilmq_local.step_names import Names
 
 MAX_RUNS: Final = 10
 MAX_AGE_MS: Final = 7 * 86_400_000

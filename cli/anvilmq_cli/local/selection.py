@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq.local import steps
-from anvilmq.local.bundle import Bundle, Resource
-from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER
 from anvilmq_cli.exits import UsageError
+from anvilmq_local import steps
+from anvilmq_local.bundle import Bundle, Resource
+from anvilmq_manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER
 
 _KINDS: Final = (FLOW_RUN, JOB_SCHEDULER, FLOW_TEMPLATE)
 """The kinds that can run, in order of preference."""

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING
 
 from anvilmq.admin import Admin
 from anvilmq.app import Anvil
-from anvilmq.local import routing
-from anvilmq.local.runner import Runner
-from anvilmq.local.steps import DefinedHandler, Target
 from anvilmq.worker import MAX_QUEUES, Worker
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local.plan import Plan
+from anvilmq_local import routing
+from anvilmq_local.runner import Runner
+from anvilmq_local.steps import DefinedHandler, Target
 
 if TYPE_CHECKING:
-    from anvilmq.local.engine.pods import Node
+    from anvilmq_local.engine.pods import Node
 
 
 @contextlib.asynccontextmanager
@@ -35,7 +35,7 @@ async def open_node(
     if not plan.needs_engine:
         yield None
         return
-    from anvilmq.local.engine import connection, pods
+    from anvilmq_local.engine import connection, pods
 
     options = pods.Options(
         plan.images,

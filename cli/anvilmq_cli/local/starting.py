@@ -6,15 +6,15 @@ import json
 from typing import NamedTuple
 
 from anvilmq.admin import Admin
-from anvilmq.local import applying, steps
-from anvilmq.local.bundle import Bundle, Resource
-from anvilmq.manifests import definitions
-from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER
 from anvilmq_cli import exits
 from anvilmq_cli.calls import template_parameters
 from anvilmq_cli.context import Cli
 from anvilmq_cli.flows import template_values
 from anvilmq_cli.input.times import Moment
+from anvilmq_local import applying, steps
+from anvilmq_local.bundle import Bundle, Resource
+from anvilmq_manifests import definitions
+from anvilmq_manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 

@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Collection
 from typing import Final
 
-from anvilmq.local import patterns
-from anvilmq.local.patterns import Coverage
-from anvilmq.local.stubs import Stub
 from anvilmq_cli.local import wrapping
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.output.terminal import Terminal
+from anvilmq_local import patterns
+from anvilmq_local.patterns import Coverage
+from anvilmq_local.stubs import Stub
 
 _TITLES: Final = {
     Coverage.ALL: "stubbed",

@@ -8,17 +8,17 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from anvilmq.app import Anvil
-from anvilmq.local import in_process, routing, settings
-from anvilmq.local.app_steps import HandlerReporter
-from anvilmq.local.bundle import Bundle
-from anvilmq.local.runner import AddedValues, Containers, Runner
-from anvilmq.manifests.resources import QUEUE
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local import session
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.local.reporting import StepPrinter
 from anvilmq_cli.workers import startup, worker_logs
+from anvilmq_local import in_process, routing, settings
+from anvilmq_local.app_steps import HandlerReporter
+from anvilmq_local.bundle import Bundle
+from anvilmq_local.runner import AddedValues, Containers, Runner
+from anvilmq_manifests.resources import QUEUE
 
 _LEASE_S: Final = 3_600
 """The longest lease that the broker allows."""

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anvilmq.local import applying, in_process, steps
-from anvilmq.local.runner import AddedValues
-from anvilmq.tooling import flow_steps
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local import (
@@ -30,11 +27,14 @@ from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_cli.local.reporting import OtherLogs, StepPrinter
 from anvilmq_cli.local.saved_runs import Record, SavedRuns
 from anvilmq_cli.local.starting import Request
+from anvilmq_local import applying, in_process, steps
+from anvilmq_local.runner import AddedValues
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import FlowTree
 
 if TYPE_CHECKING:
-    from anvilmq.local.engine.pods import Node
+    from anvilmq_local.engine.pods import Node
 
 
 async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:

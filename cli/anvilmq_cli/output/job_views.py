@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from anvilmq.tooling import job_reasons, proto_values, time_text, timeline
-from anvilmq.tooling.pod_progress import handler_progress, pod_name
+from anvilmq.management import job_reasons
+from anvilmq.rpc import proto_values
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
+from anvilmq_common import time_text
+from anvilmq_operations.descriptions import timeline
+from anvilmq_pods.pod_progress import handler_progress, pod_name
 from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:

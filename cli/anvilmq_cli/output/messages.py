@@ -21,7 +21,7 @@ _FLAGS: Final = {
 def describe_error(error: AnvilError) -> str:
     """Format an error on one line, including its field paths and reason code."""
     from anvilmq.errors import CallError, SettingInvalid, Unreachable
-    from anvilmq.tooling.connection import DEFAULT_URL
+    from anvilmq.rpc.connection import DEFAULT_URL
 
     text = " ".join(error.message.split())
     if isinstance(error, SettingInvalid):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from anvilmq.tooling import retry_plans, run_times
+from anvilmq.management import retry_plans, run_times
 from anvilmq_cli.output.tables import Column, print_table
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_proto.v1.flow_service_pb2 import RunTime

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_cli.output import tables
 from anvilmq_cli.output.terminal import Terminal
 
@@ -80,7 +80,7 @@ class Printer:
     def text(self, value: Any) -> str:
         """Format a JSON-compatible value as JSON or YAML."""
         if self.format is Format.YAML:
-            from anvilmq.tooling import yaml_text
+            from anvilmq_manifests import yaml_text
 
             return yaml_text.dump(value)
         text = json.dumps(

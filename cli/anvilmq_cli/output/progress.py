@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Self
 
-from anvilmq.tooling import time_text
+from anvilmq_common import time_text
 
 if TYPE_CHECKING:
     import rich.progress
 
-    from anvilmq.tooling.connection import Clock
+    from anvilmq.rpc.connection import Clock
     from anvilmq_cli.output.terminal import Terminal
 
 REPORT_INTERVAL_S: Final = 5.0

@@ -7,11 +7,11 @@ from collections.abc import Awaitable
 from datetime import datetime
 from typing import Any, Final
 
-from anvilmq.tooling import time_text
 from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.output import tables
 from anvilmq_cli.plugin.kubectl import ready_condition
+from anvilmq_common import time_text
 
 _TIME_IN_NAME: Final = re.compile(r"anvilmq-(\d{8}T\d{6}\.\d{3}Z)")
 
@@ -89,7 +89,7 @@ async def _ask_broker(cli: Cli) -> pb.system.ListBackupsResponse:
 
 
 def _from_status(status: dict[str, Any]) -> pb.system.ListBackupsResponse:
-    from anvilmq.tooling.restore_requests import REPLACED_PREFIX, Phase
+    from anvilmq_manifests.restore_requests import REPLACED_PREFIX, Phase
 
     names = {change.get("backup") for change in status.get("imageChanges", ())}
     names.add(status.get("backup", {}).get("lastBackup"))

@@ -9,14 +9,15 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.tooling import restore_requests, time_text
-from anvilmq.tooling.restore_requests import REPLACED_PREFIX, Phase, Request
 from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.output import tables
 from anvilmq_cli.plugin import backups
 from anvilmq_cli.plugin.kubectl import Kubectl, find_condition, ready_condition
 from anvilmq_cli.plugin.operator_check import operator_problem
+from anvilmq_common import time_text
+from anvilmq_manifests import restore_requests
+from anvilmq_manifests.restore_requests import REPLACED_PREFIX, Phase, Request
 
 _BROKER: Final = "brokers.anvilmq.io/default"
 _POLL_S: Final = 1.0

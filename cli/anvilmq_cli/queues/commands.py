@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-from anvilmq.tooling import time_text
 from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging, restore_hold
 from anvilmq_cli.calls.paging import PageFlags
@@ -14,6 +13,7 @@ from anvilmq_cli.input import times
 from anvilmq_cli.input.options import DryRun, Files, NamePrefix, QueueName, Yes, argument, option
 from anvilmq_cli.queues import queue_flags
 from anvilmq_cli.queues.queue_flags import QueueFlags
+from anvilmq_common import time_text
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq import rate_limits
-from anvilmq.tooling import job_reasons, time_text
+from anvilmq.management import job_reasons
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
+from anvilmq_common import time_text
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group
 

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-from anvilmq.tooling import time_text
 from anvilmq_cli import pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
@@ -15,6 +14,7 @@ from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import times
 from anvilmq_cli.input.options import QueueName, argument, option
 from anvilmq_cli.queues import queue_flags
+from anvilmq_common import time_text
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from anvilmq.manifests import convert, validation
-from anvilmq.manifests.specs import QueueSpec
+from anvilmq_manifests import convert, validation
+from anvilmq_manifests.specs import QueueSpec
 from anvilmq_proto.v1.queue_service_pb2 import ApplyQueueRequest, Queue
 
 

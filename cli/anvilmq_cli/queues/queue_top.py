@@ -6,12 +6,12 @@ import itertools
 import shutil
 from typing import TYPE_CHECKING, Final
 
-from anvilmq.tooling import time_text
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.retrying import Retrier
 from anvilmq_cli.output import tables
 from anvilmq_cli.output.tables import Column
 from anvilmq_cli.queues import views
+from anvilmq_common import time_text
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 
 if TYPE_CHECKING:

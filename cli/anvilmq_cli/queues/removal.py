@@ -10,7 +10,7 @@ from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import DryRun, QueueName, Yes, option
 
 if TYPE_CHECKING:
-    from anvilmq.tooling.action_pages import Request
+    from anvilmq.management.action_pages import Request
 
 
 async def drain(

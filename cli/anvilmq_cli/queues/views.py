@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq import queue_settings, rate_limits
-from anvilmq.tooling import health, proto_values, time_text
+from anvilmq.rpc import proto_values
 from anvilmq_cli.output.job_views import policy_line
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
+from anvilmq_common import time_text
+from anvilmq_monitoring import health
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2 as types
 

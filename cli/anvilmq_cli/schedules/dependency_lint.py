@@ -5,8 +5,8 @@ from __future__ import annotations
 import difflib
 from collections import defaultdict
 
-from anvilmq.manifests import dependencies
 from anvilmq_cli.input.documents import Entry
+from anvilmq_manifests import dependencies
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
 

@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from anvilmq import errors
-from anvilmq.manifests import dependencies, validation
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.calls import applying
 from anvilmq_cli.input import documents, pool_lint, queue_lint, run_lint
 from anvilmq_cli.input.documents import Entry
@@ -18,6 +16,8 @@ from anvilmq_cli.output import lint_report
 from anvilmq_cli.output.lint_report import Verdict
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.schedules import dependency_lint, schedule_files, views
+from anvilmq_manifests import dependencies, validation
+from anvilmq_manifests.specs import ManifestError
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
-from anvilmq.tooling import backfilling, run_times
-from anvilmq.tooling.backfilling import Backfill, BackfillRun
+from anvilmq.management import backfilling, run_times
+from anvilmq.management.backfilling import Backfill, BackfillRun
 from anvilmq_cli import exits
 from anvilmq_cli.calls import consent
 from anvilmq_cli.calls.retrying import Retrier

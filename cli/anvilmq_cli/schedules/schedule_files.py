@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import admission, convert, validation, workspaces
-from anvilmq.manifests.specs import ManifestError, SchedulerSpec
 from anvilmq_cli.input import manifest_warnings
+from anvilmq_manifests import admission, convert, validation, workspaces
+from anvilmq_manifests.specs import ManifestError, SchedulerSpec
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anvilmq.tooling import confirmations, repairing
-from anvilmq.tooling.run_times import InvalidOption
+from anvilmq.management import repairing
+from anvilmq.management.run_times import InvalidOption
 from anvilmq_cli import exits
 from anvilmq_cli.calls import consent
 from anvilmq_cli.input import times
 from anvilmq_cli.schedules.schedule_history import FLAGS, find_period, format_count, tick_view
+from anvilmq_operations.consent import confirmations
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
 if TYPE_CHECKING:

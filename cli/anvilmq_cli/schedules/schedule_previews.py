@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from anvilmq import errors
-from anvilmq.tooling.connection import DEFAULT_URL
+from anvilmq.rpc.connection import DEFAULT_URL
 from anvilmq_cli import exits
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ async def fetch(cli: Cli, request: PreviewScheduleRequest) -> PreviewScheduleRes
 
 def _compute(request: PreviewScheduleRequest, now_ms: int) -> PreviewScheduleResponse | None:
     """Return a preview from the broker's code, or None if the `broker` extra is not installed."""
-    from anvilmq.manifests.specs import ManifestError
+    from anvilmq_manifests.specs import ManifestError
 
     try:
         from anvilmq_cli.input import cron_rules

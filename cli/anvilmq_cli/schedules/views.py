@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from anvilmq.tooling import (
-    job_reasons,
-    proto_values,
-    repairing,
-    schedule_text,
-    time_text,
-    undone_ticks,
-)
-from anvilmq.tooling.health import old_queue_advice, scheduler_conditions
+from anvilmq.management import job_reasons, repairing
+from anvilmq.rpc import proto_values
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
+from anvilmq_common import time_text
+from anvilmq_monitoring import undone_ticks
+from anvilmq_monitoring.health import old_queue_advice, scheduler_conditions
+from anvilmq_operations.descriptions import schedule_text
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 

@@ -6,7 +6,6 @@ import signal
 import sys
 from typing import Annotated, Literal, Unpack
 
-from anvilmq.tooling import time_text
 from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
@@ -15,6 +14,7 @@ from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import argument, option
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
+from anvilmq_common import time_text
 
 Target = Annotated[str, argument("MODULE:APP", "Import path of the app, such as shop.jobs:app.")]
 Http = Annotated[

@@ -16,7 +16,7 @@ from anvilmq_common.platforms import require_posix
 
 if TYPE_CHECKING:
     from anvilmq.app import Anvil
-    from anvilmq.runner.catch_all import Handler
+    from anvilmq_handlers.catch_all import Handler
 
 Queues = Annotated[str, option("--queues A,B", "Queues to process.", show_default=False)]
 
@@ -74,7 +74,7 @@ def exec_command(
     anvilmq worker exec --queues reports -- ./report.sh --format pdf
     """
     require_posix("`anvilmq worker exec`")
-    from anvilmq.runner.command import CommandHandler
+    from anvilmq_handlers.command import CommandHandler
 
     if shutil.which(command[0]) is None:
         raise exits.UsageError(
@@ -129,8 +129,8 @@ def http_command(
     from anvilmq_common.install import needs_extra
 
     with needs_extra("http"):
-        from anvilmq.runner.request import HttpHandler
-        from anvilmq.runner.request_parts import check_header, check_url
+        from anvilmq_handlers.request import HttpHandler
+        from anvilmq_handlers.request_parts import check_header, check_url
     try:
         check_url(target)
     except ValueError as error:
@@ -183,7 +183,7 @@ def _read_headers(cli: Cli, texts: list[str]) -> dict[str, str]:
 def _read_header_file(cli: Cli, path: str) -> list[str]:
     """Return the non-blank lines of a file. Raises UsageError if it is empty or not UTF-8."""
     data = files.read("--header", path, cli.terminal)
-    from anvilmq.manifests import parsing
+    from anvilmq_manifests import parsing
 
     problem = parsing.encoding_problem(data)
     if not problem and not data.strip():
@@ -195,7 +195,7 @@ def _read_header_file(cli: Cli, path: str) -> list[str]:
 
 def _create_app(handler: Handler, queues: str, flags: WorkerFlags) -> Anvil:
     from anvilmq._codec.option_values import is_job_name, is_queue_name
-    from anvilmq.runner.catch_all import create_app
+    from anvilmq_handlers.catch_all import create_app
 
     served, names = values.split_list("--queues", queues), flags["job"] or []
     for flag, texts, is_valid, rule in (

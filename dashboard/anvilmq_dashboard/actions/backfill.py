@@ -15,7 +15,8 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import backfilling, proto_values
+from anvilmq.management import backfilling
+from anvilmq.rpc import proto_values
 from anvilmq_dashboard.actions import bulk, questions
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest

@@ -16,12 +16,13 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import confirmations, run_times
-from anvilmq.tooling.action_pages import ActionPages
-from anvilmq.tooling.confirmations import Targets
+from anvilmq.management import run_times
+from anvilmq.management.action_pages import ActionPages
 from anvilmq_dashboard.actions import bulk_pauses, pauses, questions
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.consent import confirmations
+from anvilmq_operations.consent.confirmations import Targets
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1.flow_service_pb2 import RunTime

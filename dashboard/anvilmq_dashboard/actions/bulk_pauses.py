@@ -7,7 +7,7 @@ from functools import partial
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling.action_pages import ActionResult
+from anvilmq.management.action_pages import ActionResult
 from anvilmq_dashboard.actions import pauses
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from anvilmq.tooling.action_pages import ActionResult
+from anvilmq.management.action_pages import ActionResult
 from anvilmq_dashboard.actions import jobs, retries
 from anvilmq_dashboard.actions.questions import Proposal
 from anvilmq_dashboard.presentation import formats, outcomes

@@ -7,11 +7,11 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq.tooling import confirmations
 from anvilmq_dashboard.actions import questions, tick_ranges
 from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.consent import confirmations
 from anvilmq_proto.v1.scheduler_service_pb2 import MarkTicksDoneRequest, MarkTicksDoneResponse
 
 _FIELDS: Final = (*tick_ranges.LABELS, "note")

@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from anvilmq import errors
-from anvilmq.tooling import run_parameters, run_times
+from anvilmq.management import run_times
 from anvilmq_common import run_placeholders
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.descriptions import run_parameters
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse, RunTime
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, SchedulerSpec
 

@@ -12,12 +12,13 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import flow_steps, run_parameters, run_times
+from anvilmq.management import run_times
 from anvilmq_dashboard.actions import inputs, jobs, questions, retries
 from anvilmq_dashboard.actions.questions import Proposal, Question
 from anvilmq_dashboard.presentation import offers
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
+from anvilmq_operations.descriptions import flow_steps, run_parameters
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api

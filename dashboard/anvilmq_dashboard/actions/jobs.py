@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values
-from anvilmq.tooling.action_pages import ActionResult
+from anvilmq.management.action_pages import ActionResult
+from anvilmq.rpc import proto_values
 from anvilmq_dashboard.actions import retries
 from anvilmq_dashboard.actions.questions import Proposal
 from anvilmq_dashboard.presentation import formats, outcomes

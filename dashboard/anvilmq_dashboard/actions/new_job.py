@@ -10,7 +10,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
-from anvilmq.tooling import time_text
+from anvilmq_common import time_text
 from anvilmq_dashboard.actions import inputs
 from anvilmq_dashboard.presentation import offers
 from anvilmq_dashboard.web.context import Context

@@ -1,8 +1,8 @@
 """Remembers what each dialog has shown, so that its action does no more than that.
 
 A dialog's button carries the ID of its question as `confirmed`. The action computes its facts again
-(see `anvilmq.tooling.confirmations`), and asks again unless the question had all of them. It then
-sends those facts to the broker, which refuses a request that has changed in between.
+(see `anvilmq_operations.consent.confirmations`), and asks again unless the question had all of
+them. It then sends those facts to the broker, which refuses a request that has changed in between.
 """
 
 from __future__ import annotations

@@ -8,13 +8,14 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq.tooling import confirmations, repairing, tick_history
+from anvilmq.management import repairing, tick_history
 from anvilmq_dashboard.actions import questions, tick_ranges
 from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.presentation import remedies, tick_calendar
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.consent import confirmations
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 
 _OPTIONS: Final = ("from_start", "keep_going")

@@ -10,11 +10,13 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import flow_steps, retry_consent, retry_plans
-from anvilmq.tooling.action_pages import ActionResult
+from anvilmq.management import retry_plans
+from anvilmq.management.action_pages import ActionResult
 from anvilmq_dashboard.actions.questions import Proposal
 from anvilmq_dashboard.presentation import formats, outcomes, step_obstacles
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.consent import retry_consent
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types

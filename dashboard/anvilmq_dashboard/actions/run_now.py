@@ -7,10 +7,12 @@ from typing import Final, NamedTuple
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import confirmations, proto_values, repairing, tick_history
+from anvilmq.management import repairing, tick_history
+from anvilmq.rpc import proto_values
 from anvilmq_dashboard.actions import questions
 from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.consent import confirmations
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from anvilmq_proto.v1.types_pb2 import Confirmation
 

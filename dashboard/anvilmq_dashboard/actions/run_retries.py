@@ -9,11 +9,12 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import run_parameters, run_times
+from anvilmq.management import run_times
 from anvilmq_dashboard.actions import jobs, questions, retries
 from anvilmq_dashboard.actions.questions import Proposal, Question
 from anvilmq_dashboard.web import run_dates
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.descriptions import run_parameters
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types

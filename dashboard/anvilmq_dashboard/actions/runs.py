@@ -12,13 +12,14 @@ import msgspec
 from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
-from anvilmq.tooling import run_parameters, run_times
+from anvilmq.management import run_times
 from anvilmq_dashboard.actions import earlier_runs, inputs, questions
 from anvilmq_dashboard.actions.earlier_runs import EarlierRun
 from anvilmq_dashboard.actions.questions import Question
 from anvilmq_dashboard.presentation import remedies
 from anvilmq_dashboard.presentation.formats import enum_field, shorten
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.descriptions import run_parameters
 from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
 from anvilmq_proto.v1.flow_service_pb2 import RunTime
 from anvilmq_proto.v1.types_pb2 import Confirmation

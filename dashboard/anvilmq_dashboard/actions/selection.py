@@ -9,7 +9,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling.action_pages import ActionResult
+from anvilmq.management.action_pages import ActionResult
 from anvilmq_dashboard.actions import jobs, questions
 from anvilmq_dashboard.actions.questions import Proposal, Question
 from anvilmq_dashboard.presentation import outcomes

@@ -8,8 +8,8 @@ from typing import Final
 
 from starlette.exceptions import HTTPException
 
-from anvilmq.tooling import repairing, tick_history
-from anvilmq.tooling.run_times import InvalidOption
+from anvilmq.management import repairing, tick_history
+from anvilmq.management.run_times import InvalidOption
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest

@@ -19,7 +19,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from anvilmq import errors
-from anvilmq.tooling.connection import acting_as
+from anvilmq.rpc.connection import acting_as
 from anvilmq_dashboard.api import inputs
 from anvilmq_dashboard.api.operations import OPERATIONS, Operation
 from anvilmq_dashboard.web.error_pages import status_of

@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_dashboard.api import waiting
 from anvilmq_dashboard.api.inputs import HEADER, KEY_OPTIONS, PARAMETER, Input
 from anvilmq_dashboard.web.problems import invalid

@@ -6,8 +6,9 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import job_reasons, proto_values
-from anvilmq.tooling.connection import SystemClock
+from anvilmq.management import job_reasons
+from anvilmq.rpc import proto_values
+from anvilmq.rpc.connection import SystemClock
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 _MAX_DEPTH: Final = 10

@@ -7,7 +7,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq.tooling import error_groups
+from anvilmq.management import error_groups
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context

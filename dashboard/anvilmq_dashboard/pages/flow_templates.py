@@ -13,10 +13,11 @@ from typing import Final
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.manifests import export
-from anvilmq.tooling import flow_steps, run_parameters, run_times, yaml_text
+from anvilmq.management import run_times
 from anvilmq_dashboard.presentation import step_graph, template_steps
 from anvilmq_dashboard.web.context import Context
+from anvilmq_manifests import export, yaml_text
+from anvilmq_operations.descriptions import flow_steps, run_parameters
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api

@@ -8,11 +8,13 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq.tooling import flow_steps, proto_values, run_parameters, run_times
+from anvilmq.management import run_times
+from anvilmq.rpc import proto_values
 from anvilmq_dashboard.pages import lookups, run_details
 from anvilmq_dashboard.presentation import flow_graph, formats, step_graph
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.descriptions import flow_steps, run_parameters
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types

@@ -10,11 +10,11 @@ from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
-from anvilmq.tooling import timeline
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import formats
 from anvilmq_dashboard.web import filters, run_dates
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.descriptions import timeline
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Queue

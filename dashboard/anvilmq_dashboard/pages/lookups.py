@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import error_groups
+from anvilmq.management import error_groups
 from anvilmq_dashboard.presentation import charts
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api

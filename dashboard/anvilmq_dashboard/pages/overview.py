@@ -6,12 +6,12 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq.monitoring.problems import listing, snapshot
-from anvilmq.monitoring.problems.model import SubjectType
-from anvilmq.tooling import undone_ticks
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import health, problem_rows
 from anvilmq_dashboard.web.context import Context
+from anvilmq_monitoring import undone_ticks
+from anvilmq_monitoring.problems import listing, snapshot
+from anvilmq_monitoring.problems.model import SubjectType
 
 _SHOWN_QUEUES: Final = 12
 _DESCRIBED_PROBLEMS: Final = 15

@@ -5,12 +5,12 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.monitoring.problems import listing, queue_rules, snapshot
-from anvilmq.tooling import health
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import problem_rows
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
+from anvilmq_monitoring import health
+from anvilmq_monitoring.problems import listing, queue_rules, snapshot
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest
 

@@ -7,17 +7,17 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import (
-    failed_steps,
-    flow_steps,
-    proto_values,
-    run_parameters,
-    run_times,
-    workspace_expiry,
-)
+from anvilmq.management import run_times
+from anvilmq.rpc import proto_values
 from anvilmq_dashboard.pages import flow_templates, lookups
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
+from anvilmq_operations.descriptions import (
+    failed_steps,
+    flow_steps,
+    run_parameters,
+    workspace_expiry,
+)
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowResponse

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from starlette.exceptions import HTTPException
 
-from anvilmq.tooling import tick_history
-from anvilmq.tooling.run_times import InvalidOption
+from anvilmq.management import tick_history
+from anvilmq.management.run_times import InvalidOption
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import tick_calendar, ticks
 from anvilmq_dashboard.presentation.tick_calendar import Calendar, Day

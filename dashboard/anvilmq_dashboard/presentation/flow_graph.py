@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1.flow_service_pb2 import FlowTree
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_ACTIVE, JOB_STATE_FAILED, Job
 

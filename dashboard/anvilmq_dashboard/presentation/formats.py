@@ -13,9 +13,12 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from anvilmq.management import run_times
 from anvilmq.queue_settings import max_completed
-from anvilmq.tooling import flow_steps, proto_values, run_times, schedule_text, time_text
-from anvilmq.tooling.pod_progress import handler_progress, pod_name
+from anvilmq.rpc import proto_values
+from anvilmq_common import time_text
+from anvilmq_operations.descriptions import flow_steps, schedule_text
+from anvilmq_pods.pod_progress import handler_progress, pod_name
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import RunTime
 

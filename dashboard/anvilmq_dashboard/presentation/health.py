@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-from anvilmq.tooling import health, job_reasons, repairing
+from anvilmq.management import job_reasons, repairing
 from anvilmq_dashboard.presentation import remedies
 from anvilmq_dashboard.presentation.formats import plural, strip_colours
+from anvilmq_monitoring import health
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group, Queue
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler

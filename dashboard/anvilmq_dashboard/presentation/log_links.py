@@ -6,8 +6,8 @@ import re
 from typing import Final
 from urllib.parse import quote
 
-from anvilmq.tooling.pod_progress import pod_name
 from anvilmq_dashboard.presentation.formats import timestamp
+from anvilmq_pods.pod_progress import pod_name
 from anvilmq_proto.v1.types_pb2 import Job
 
 PATTERN: Final = re.compile(r"https?://[^/?#{}\s]+[/?#]\S*")

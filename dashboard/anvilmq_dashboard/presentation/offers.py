@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from anvilmq.tooling import proto_values
-from anvilmq.tooling.flow_steps import FlowStep
+from anvilmq.rpc import proto_values
+from anvilmq_operations.descriptions.flow_steps import FlowStep
 from anvilmq_proto.v1 import types_pb2 as types
 
 _MAX_EDITABLE_BYTES: Final = 256 << 10

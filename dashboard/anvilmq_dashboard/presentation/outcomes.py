@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq.tooling.action_pages import ActionResult
+from anvilmq.management.action_pages import ActionResult
 from anvilmq_dashboard.presentation import remedies
 from anvilmq_dashboard.presentation.formats import plural
 

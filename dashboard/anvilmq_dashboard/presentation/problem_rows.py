@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
-from anvilmq.monitoring.problems.model import Kind, Problem, SubjectType
 from anvilmq_dashboard.presentation import remedies
 from anvilmq_dashboard.presentation.formats import strip_colours, url
+from anvilmq_monitoring.problems.model import Kind, Problem, SubjectType
 
 _DANGEROUS_KINDS: Final = frozenset(list(Kind)[: list(Kind).index(Kind.FAILED_JOBS)])
 """The kinds that stop work. Failed jobs are only a warning, because other jobs keep running."""

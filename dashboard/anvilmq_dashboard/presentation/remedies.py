@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from anvilmq.tooling import proto_values, repairing
+from anvilmq.management import repairing
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 
 REPAIR_OPTIONS: Final = {

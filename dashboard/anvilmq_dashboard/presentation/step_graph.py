@@ -7,7 +7,7 @@ from itertools import pairwise
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from anvilmq.tooling.flow_steps import FlowStep
+from anvilmq_operations.descriptions.flow_steps import FlowStep
 
 WIDTH: Final = 166
 HEIGHT: Final = 62

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import NamedTuple
 
-from anvilmq.tooling import flow_steps, retry_plans
+from anvilmq.management import retry_plans
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1.flow_service_pb2 import FlowTree
 
 

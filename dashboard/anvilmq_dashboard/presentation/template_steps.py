@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from statistics import median_low
 from typing import NamedTuple
 
-from anvilmq.tooling.flow_steps import FlowStep, in_running_order
 from anvilmq_common import references
+from anvilmq_operations.descriptions.flow_steps import FlowStep, in_running_order
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import types_pb2 as types
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from datetime import date, timedelta
 from typing import Final, NamedTuple
 
-from anvilmq.tooling import tick_history
+from anvilmq.management import tick_history
 from anvilmq_proto.v1.scheduler_service_pb2 import ListTicksResponse, TickDay
 
 DAY_COUNT: Final = 400

@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from anvilmq.tooling.connection import acting_as
+from anvilmq.rpc.connection import acting_as
 from anvilmq_dashboard.presentation import log_links
 from anvilmq_dashboard.web import sign_in
 from anvilmq_dashboard.web.rendering import render

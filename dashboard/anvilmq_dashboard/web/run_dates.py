@@ -5,8 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 from anvilmq import errors
-from anvilmq.tooling import run_parameters, run_times
+from anvilmq.management import run_times
 from anvilmq_dashboard.web.context import Context
+from anvilmq_operations.descriptions import run_parameters
 from anvilmq_proto.v1.flow_service_pb2 import RunTime
 from anvilmq_proto.v1.scheduler_service_pb2 import ListTicksRequest
 from anvilmq_proto.v1.types_pb2 import Job

@@ -13,7 +13,7 @@ from starlette.exceptions import HTTPException
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling.connection import Transport
+from anvilmq.rpc.connection import Transport
 from anvilmq_dashboard.web.proxy import TrustedProxy
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 

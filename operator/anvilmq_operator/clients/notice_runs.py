@@ -8,8 +8,9 @@ from typing import Final, NamedTuple
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling import flow_steps, health, workspace_expiry
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.paging import all_pages
+from anvilmq_monitoring import health
+from anvilmq_operations.descriptions import flow_steps, workspace_expiry
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
 from anvilmq_operator.clients.rpc import Brokers

@@ -15,10 +15,10 @@ from typing import Any, Final
 
 from yarl import URL
 
-from anvilmq.monitoring.notices import delivery
-from anvilmq.monitoring.notices.bodies import Format
-from anvilmq.monitoring.notices.delivery import Receiver, Refused
-from anvilmq.runner.request import proxy_for
+from anvilmq_handlers.request import proxy_for
+from anvilmq_monitoring.notices import delivery
+from anvilmq_monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.delivery import Receiver, Refused
 from anvilmq_operator import proxies
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clock import Clock

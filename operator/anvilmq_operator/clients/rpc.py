@@ -16,8 +16,8 @@ from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling.connection import Settings, Transport, create_transport
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.connection import Settings, Transport, create_transport
+from anvilmq.rpc.paging import all_pages
 from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1 import flow_template_service_pb2, system_service_pb2
 

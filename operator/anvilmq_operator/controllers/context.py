@@ -11,7 +11,7 @@ import msgspec
 import structlog
 
 from anvilmq.admin import Admin
-from anvilmq.manifests.recreate_policy import KEEP_OUTCOME
+from anvilmq_manifests.recreate_policy import KEEP_OUTCOME
 from anvilmq_operator import commands, conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.clients.events import Events

@@ -7,7 +7,6 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from anvilmq import errors
-from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.controllers import context, slow_calls
 from anvilmq_operator.controllers.brokers import broker as broker_controller
@@ -25,6 +24,7 @@ from anvilmq_operator.controllers.workqueue import Workqueue
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.runs.run import can_be_retried, needs_cancellation
 from anvilmq_operator.render.names import DASHBOARD, NAME
+from anvilmq_pods.handlers import MANAGED_POOL, POOL_LABEL
 
 DELETED: Final = "DELETED"
 _RETRIED: Final = (KubeError, errors.AnvilError)

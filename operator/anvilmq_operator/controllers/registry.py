@@ -13,9 +13,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from anvilmq.manifests import workspaces
-from anvilmq.manifests.definitions import spec_hash
-from anvilmq.pods.handlers import MANAGED_POOL
+from anvilmq_manifests import workspaces
+from anvilmq_manifests.definitions import spec_hash
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import blockers, deadlines, verdicts, view
 from anvilmq_operator.plan.definitions import definition
@@ -23,6 +22,7 @@ from anvilmq_operator.plan.definitions.definition import Rejection, Stored, runs
 from anvilmq_operator.plan.runs import policy, records, run
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import NEEDS_NEWER_BROKER, STALLED, Condition, Reason
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import flow_service_pb2
 
 

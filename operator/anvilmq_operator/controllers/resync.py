@@ -17,7 +17,6 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
 from anvilmq_operator.clients import kube, observe, runs
 from anvilmq_operator.controllers import database_claims
@@ -41,6 +40,7 @@ from anvilmq_operator.plan.runs import run
 from anvilmq_operator.plan.schedulers import run_health
 from anvilmq_operator.plan.view import BrokerState, BrokerView
 from anvilmq_operator.reasons import Reason
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import system_service_pb2
 
 AUDIT_S: Final = 600.0

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from anvilmq.pods.handlers import MANAGED_POOL
-from anvilmq.tooling import job_reasons, proto_values
+from anvilmq.management import job_reasons
+from anvilmq.rpc import proto_values
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import flow_service_pb2
 from anvilmq_proto.v1 import types_pb2 as types
 

@@ -6,9 +6,9 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from anvilmq.manifests import quantities
-from anvilmq.pods import parts
+from anvilmq_manifests import quantities
 from anvilmq_operator.render.names import MANAGER, SPEC_HASH
+from anvilmq_pods import parts
 
 _KEYS: Final = ("uid", "mountPath", "containerPort", "name", "port")
 """Fields that identify items in Kubernetes lists, in order of preference."""

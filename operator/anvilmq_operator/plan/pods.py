@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from anvilmq.pods import pod_status
 from anvilmq_operator import conditions
 from anvilmq_operator.reasons import Reason
+from anvilmq_pods import pod_status
 
 PERMANENT_FAILURES: Final[Mapping[str, Reason]] = {
     "SettingsInvalid": Reason.INVALID_SPEC,

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.tooling.connection import versions
-from anvilmq.tooling.restore_requests import Phase
+from anvilmq.rpc.connection import versions
+from anvilmq_manifests.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan.runs import missing_records

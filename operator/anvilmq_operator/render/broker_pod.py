@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from anvilmq.pods import parts
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import backup, pod
 from anvilmq_operator.render import names as n
+from anvilmq_pods import parts
 
 DRAIN_MARGIN_S: Final = 15
 """Part of the termination grace period reserved for the preStop hook and cleanup after draining."""

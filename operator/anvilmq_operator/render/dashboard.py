@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from anvilmq.pods import parts
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import network, pod, revisions
 from anvilmq_operator.render.revisions import Revision
+from anvilmq_pods import parts
 
 _COMPONENT: Final = "dashboard"
 _SELECTOR: Final = {**n.SELECTOR, n.COMPONENT: _COMPONENT}

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from anvilmq.pods import parts
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import broker_pod, pod, postgres, revisions, tokens
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.revisions import Revision
+from anvilmq_pods import parts
 
 GENERATION: Final = "ANVILMQ_GENERATION"
 """Setting that tells replicas with incompatible builds which of them is newer."""

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from anvilmq.pods import parts
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import broker_pod, pod, postgres, revisions
 from anvilmq_operator.render import names as n
+from anvilmq_pods import parts
 
 REVISION: Final = f"{model.GROUP}/revision"
 """Annotation with a hash of the pod's spec. The spec is immutable, so a change replaces the pod."""

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.pods import parts
-from anvilmq.pods.handlers import POOL_LABEL, Pool, pool_owner
 from anvilmq_operator import model
 from anvilmq_operator.pools import PoolSpec, RunnerConfig
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import pod
+from anvilmq_pods import parts
+from anvilmq_pods.handlers import POOL_LABEL, Pool, pool_owner
 
 CONTAINER: Final = "worker"
 RUNNER_ROLE: Final = "anvilmq-runner"

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from anvilmq.pods import parts
 from anvilmq_operator.model import Postgres
 from anvilmq_operator.render import pod
+from anvilmq_pods import parts
 
 CA_VOLUME: Final = "postgres-ca"
 

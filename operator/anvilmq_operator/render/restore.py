@@ -5,12 +5,12 @@ from __future__ import annotations
 import inspect
 from typing import Any, Final
 
-from anvilmq.pods import parts
-from anvilmq.tooling.restore_requests import REPLACED_PREFIX
+from anvilmq_manifests.restore_requests import REPLACED_PREFIX
 from anvilmq_operator import model, restore_script
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import backup, broker_pod, pod, revisions
 from anvilmq_operator.render import names as n
+from anvilmq_pods import parts
 
 REQUEST_ID: Final = f"{model.GROUP}/restore-id"
 """Annotation that names the request which the pod executes."""

@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.pods import parts
 from anvilmq_operator.model import DEFAULT_RESTART_GRACE_S, EffectiveBroker
 from anvilmq_operator.render import broker_pod, revisions
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.revisions import LATEST_REVISION, RESTART_GRACE_VARIABLE, Revision
+from anvilmq_pods import parts
 
 
 class Volume(msgspec.Struct, frozen=True):

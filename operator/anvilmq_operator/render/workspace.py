@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from anvilmq.manifests.specs import Workspace
-from anvilmq.pods.attempt import STORE_ID
-from anvilmq.pods.workspace import SCOPE, name
+from anvilmq_manifests.specs import Workspace
 from anvilmq_operator import model
+from anvilmq_pods.attempt import STORE_ID
+from anvilmq_pods.workspace import SCOPE, name
 
 CLAIM_UID: Final = f"{model.GROUP}/workspace-uid"
 """Label of the Jobs that mount the claim. On the owner, it means that no completed step has used

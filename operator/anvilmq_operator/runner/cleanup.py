@@ -11,11 +11,6 @@ from typing import Any, Final
 import structlog
 
 from anvilmq import Anvil, errors
-from anvilmq.pods import attempt as render
-from anvilmq.pods import pod_status
-from anvilmq.pods.attempt import AttemptId
-from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL
-from anvilmq.pods.predecessors import Kind, Predecessor
 from anvilmq_operator import model
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.errors import KubeError
@@ -25,6 +20,11 @@ from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.failures import Failures
 from anvilmq_operator.runner.quota_line import held_for
+from anvilmq_pods import attempt as render
+from anvilmq_pods import pod_status
+from anvilmq_pods.attempt import AttemptId
+from anvilmq_pods.handlers import MANAGED_POOL, POOL_LABEL
+from anvilmq_pods.predecessors import Kind, Predecessor
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, system_service_pb2, types_pb2
 
 SWEEP_S: Final = 10.0

@@ -12,8 +12,6 @@ import aiohttp
 import structlog
 
 from anvilmq import errors
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL, HandlerOwner, Pool
 from anvilmq_operator import model
 from anvilmq_operator.clients import credentials, observe
 from anvilmq_operator.clients.kube import BULK_LANE, Kube, api_path
@@ -25,6 +23,8 @@ from anvilmq_operator.runner.deletions import Deletions
 from anvilmq_operator.runner.shared_reads import SharedReads
 from anvilmq_operator.runner.time_limits import give_up_after
 from anvilmq_operator.settings import Access
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import MANAGED_POOL, POOL_LABEL, HandlerOwner, Pool
 
 RETRY_S: Final = 2.0
 POOL_INTERVAL_S: Final = 0.25

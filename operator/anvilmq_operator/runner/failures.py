@@ -6,12 +6,12 @@ import asyncio
 
 import structlog
 
-from anvilmq.pods import attempt
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_pods import attempt
 
 _log = structlog.get_logger("anvilmq.runner")
 

@@ -11,13 +11,13 @@ from anvilmq import Anvil
 from anvilmq.context import Job
 from anvilmq.jobs import JobDef
 from anvilmq.outcomes import Release
-from anvilmq.pods.handlers import Handler
-from anvilmq.pods.notes import Notes
-from anvilmq.runner.shares import SharedWorker
+from anvilmq_handlers.shares import SharedWorker
 from anvilmq_operator import model
 from anvilmq_operator.pools import PLACEHOLDER
 from anvilmq_operator.runner import revisions, senders
 from anvilmq_operator.runner.pod_runner import PodRunner
+from anvilmq_pods.handlers import Handler
+from anvilmq_pods.notes import Notes
 
 RECHECK_S: Final = 60.0
 

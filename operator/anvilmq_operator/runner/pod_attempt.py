@@ -14,12 +14,7 @@ from msgspec.structs import replace
 from anvilmq import Anvil, errors
 from anvilmq.context import Job
 from anvilmq.outcomes import HandlerFailed, HandlerRemoved
-from anvilmq.pods import attempt as render
-from anvilmq.pods import delivery, lineage, parts, pod_status, predecessors
-from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
-from anvilmq.pods.handlers import Handler
-from anvilmq.pods.notes import Notes
-from anvilmq.runner.output import with_detail
+from anvilmq_handlers.output import with_detail
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import pods
@@ -38,6 +33,11 @@ from anvilmq_operator.runner.time_limits import TimeLimit, give_up_after, time_l
 from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import JobView, Watches
 from anvilmq_operator.runner.workspaces import NotReady, StepWorkspace
+from anvilmq_pods import attempt as render
+from anvilmq_pods import delivery, lineage, parts, pod_status, predecessors
+from anvilmq_pods.deadline import Deadline, pod_ran_out_of_time
+from anvilmq_pods.handlers import Handler
+from anvilmq_pods.notes import Notes
 from anvilmq_proto.v1 import types_pb2
 
 RECHECK_S: Final = 30.0

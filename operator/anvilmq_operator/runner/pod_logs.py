@@ -9,12 +9,12 @@ from typing import Any, Final
 import aiohttp
 
 from anvilmq.context import MAX_LINE_BYTES, Job
-from anvilmq.pods import pod_status
-from anvilmq.pods.notes import Notes
-from anvilmq.runner.output import LineSplitter, LogWriter
+from anvilmq_handlers.output import LineSplitter, LogWriter
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.cluster import RETRY_S, Cluster
 from anvilmq_operator.runner.time_limits import give_up_after
+from anvilmq_pods import pod_status
+from anvilmq_pods.notes import Notes
 
 LINE: Final = re.compile(rb"(\d{4}-[\d-]+T[\d:]+\.\d{9}(?:Z|[+-][\d:]+)) (.*)", re.DOTALL)
 """The kubelet's timestamps have a fixed width, so they can be compared as text."""

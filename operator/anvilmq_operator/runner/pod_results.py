@@ -8,15 +8,15 @@ from typing import Final
 import aiohttp
 
 from anvilmq.context import Job
-from anvilmq.pods import pod_status, results
-from anvilmq.pods.attempt import RESULT_FROM
-from anvilmq.pods.notes import Notes
-from anvilmq.runner import output
 from anvilmq_common.jobs import MAX_RESULT_BYTES
+from anvilmq_handlers import output
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.pod_logs import LINE, PodLog
+from anvilmq_pods import pod_status, results
+from anvilmq_pods.attempt import RESULT_FROM
+from anvilmq_pods.notes import Notes
 
 LOG_TRIES: Final = 30
 LOG_OUTAGE_S: Final = 3_600.0

@@ -10,9 +10,8 @@ from typing import Any
 from anvilmq import Anvil
 from anvilmq.context import Job
 from anvilmq.outcomes import Release
-from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
-from anvilmq.runner import adoption, catch_all
 from anvilmq_common.tasks import essential
+from anvilmq_handlers import adoption, catch_all
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.runner import removed_history, workspace_expiry
@@ -24,6 +23,7 @@ from anvilmq_operator.runner.quota_line import QuotaLine
 from anvilmq_operator.runner.watches import Watches
 from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
+from anvilmq_pods.handlers import MANAGED_POOL, Handler, Pool
 
 
 @contextlib.asynccontextmanager

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 import uvloop
 
 from anvilmq import Anvil, Worker, errors
-from anvilmq.runner.shares import SharedWorker
 from anvilmq.worker import MAX_QUEUES, Pool
 from anvilmq_common.tasks import essential
+from anvilmq_handlers.shares import SharedWorker
 from anvilmq_operator import telemetry
 from anvilmq_operator.clock import Clock, SystemClock
 from anvilmq_operator.pools import RunnerConfig

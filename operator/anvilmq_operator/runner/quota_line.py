@@ -13,11 +13,11 @@ from typing import Any, Final
 
 import structlog
 
-from anvilmq.pods import attempt
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_pods import attempt
 
 OLDEST_ACTIVE: Final = 2
 OTHER_SIZES_ACTIVE: Final = 2

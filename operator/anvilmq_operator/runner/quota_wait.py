@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from anvilmq.manifests import quantities
-from anvilmq.pods import attempt, parts
-from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
+from anvilmq_manifests import quantities
 from anvilmq_operator import errors
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.quota_line import Place, QuotaLine, held_for
+from anvilmq_pods import attempt, parts
+from anvilmq_pods.deadline import Deadline, pod_ran_out_of_time
 
 _QUOTA_FIELDS: Final = (
     "activeDeadlineSeconds",

@@ -11,11 +11,11 @@ from typing import Final
 
 import structlog
 
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import POOL_LABEL
 
 INTERVAL_S: Final = 3_600.0
 _MIN_AGE_S: Final = 86_400

@@ -6,8 +6,8 @@ from typing import Any
 
 from anvilmq import Anvil
 from anvilmq.context import Job
-from anvilmq.manifests import inline
 from anvilmq.outcomes import HandlerRemoved, Release
+from anvilmq_manifests import inline
 from anvilmq_operator import model
 from anvilmq_operator.pools import PLACEHOLDER, REVISION, revision_name
 from anvilmq_operator.runner.cluster import Cluster

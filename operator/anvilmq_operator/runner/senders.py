@@ -9,11 +9,11 @@ from pathlib import Path
 from anvilmq import Anvil
 from anvilmq.context import Job
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods.handlers import Http
-from anvilmq.runner import catch_all
-from anvilmq.runner.request import HttpHandler
-from anvilmq.runner.request_parts import check_header, check_url
+from anvilmq_handlers import catch_all
+from anvilmq_handlers.request import HttpHandler
+from anvilmq_handlers.request_parts import check_header, check_url
 from anvilmq_operator.render import pool
+from anvilmq_pods.handlers import Http
 
 
 def create(app: Anvil, request: Http, *, is_secret_optional: bool = False) -> HttpHandler:

@@ -6,10 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods import memory
-from anvilmq.pods.handlers import Handler
-from anvilmq.pods.notes import Notes
-from anvilmq.runner.output import with_detail
+from anvilmq_handlers.output import with_detail
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.plan.pools import attempts
@@ -19,6 +16,9 @@ from anvilmq_operator.runner.quota_wait import QuotaWait
 from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import JobView
 from anvilmq_operator.runner.workspaces import StepWorkspace
+from anvilmq_pods import memory
+from anvilmq_pods.handlers import Handler
+from anvilmq_pods.notes import Notes
 
 RECHECK_S: Final = 5.0
 """Some reasons for not starting appear only in Events, which are not watched."""

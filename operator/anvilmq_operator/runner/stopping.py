@@ -12,11 +12,6 @@ from typing import Final
 from anvilmq import Anvil, errors
 from anvilmq.context import Job
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods import attempt, dependencies, pod_status, predecessors
-from anvilmq.pods.handlers import Handler
-from anvilmq.pods.lineage import Lineage
-from anvilmq.pods.notes import Notes
-from anvilmq.pods.predecessors import Kind, Predecessor
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.plan.pools import attempts
@@ -26,6 +21,11 @@ from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.time_limits import give_up_after
 from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import Watches
+from anvilmq_pods import attempt, dependencies, pod_status, predecessors
+from anvilmq_pods.handlers import Handler
+from anvilmq_pods.lineage import Lineage
+from anvilmq_pods.notes import Notes
+from anvilmq_pods.predecessors import Kind, Predecessor
 
 REPORT_AFTER_S: Final = 60.0
 """An attempt reports its outcome this long after its pod's grace period, even if the pod has not

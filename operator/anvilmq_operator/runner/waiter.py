@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 
-from anvilmq.pods.notes import Notes
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_pods.notes import Notes
 
 
 class Waiter:

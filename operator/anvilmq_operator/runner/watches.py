@@ -14,8 +14,6 @@ import aiohttp
 import msgspec
 import structlog
 
-from anvilmq.pods import attempt, pod_status
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_common.tasks import essential
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
@@ -24,6 +22,8 @@ from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.failures import Failures
+from anvilmq_pods import attempt, pod_status
+from anvilmq_pods.handlers import MANAGED_POOL
 
 CHECK_S: Final = 30.0
 """How often a watch is compared with a list, in case it has silently stopped."""

@@ -8,14 +8,14 @@ from collections.abc import Sequence
 import structlog
 
 from anvilmq import errors
-from anvilmq.pods import attempt
-from anvilmq.pods import workspace as pod_workspace
 from anvilmq_common.workspaces import DEFAULT_KEEP_FAILED_S
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.render import workspace as render
 from anvilmq_operator.runner import cleanup
 from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_pods import attempt
+from anvilmq_pods import workspace as pod_workspace
 
 _log = structlog.get_logger("anvilmq.runner")
 

@@ -18,15 +18,9 @@ import structlog
 from google.protobuf.message import Message
 
 from anvilmq import Anvil, errors
-from anvilmq.manifests.workspaces import describe_sharing
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods import attempt, lineage, workspace_records, workspace_scope
-from anvilmq.pods import workspace as pod_workspace
-from anvilmq.pods.handlers import Handler
-from anvilmq.pods.lineage import Lineage
-from anvilmq.pods.notes import Notes, parse_progress
-from anvilmq.pods.workspace_scope import Scope
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.paging import all_pages
+from anvilmq_manifests.workspaces import describe_sharing
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import pods
@@ -34,6 +28,12 @@ from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.render import workspace as render
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.workspace_expiry import keep_failed_s, list_metadata
+from anvilmq_pods import attempt, lineage, workspace_records, workspace_scope
+from anvilmq_pods import workspace as pod_workspace
+from anvilmq_pods.handlers import Handler
+from anvilmq_pods.lineage import Lineage
+from anvilmq_pods.notes import Notes, parse_progress
+from anvilmq_pods.workspace_scope import Scope
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.worker_service_pb2 import (

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from anvilmq import durations
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 
 _QUEUE: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")

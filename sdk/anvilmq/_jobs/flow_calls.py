@@ -19,9 +19,10 @@ from anvilmq._producer.client import Client
 from anvilmq._transport import restarts
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
+from anvilmq.management import retry_plans, run_times
 from anvilmq.options import check_run_key
-from anvilmq.tooling import proto_values, retry_plans, run_times
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc import proto_values
+from anvilmq.rpc.paging import all_pages
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import receipt_service_pb2, types_pb2

@@ -83,5 +83,7 @@ def _depends_on_test(attempt: Attempt) -> bool:
             getattr(attempt.definition.fn, "__module__", None),
             "anvilmq.testing",
         )
-    # A handler that is suspended inside the SDK is waiting for the test's broker.
-    return bool(module.startswith("anvilmq."))
+    # A handler that is suspended inside the SDK or a local run is waiting for the test's broker.
+    return bool(
+        module.startswith(("anvilmq.", "anvilmq_handlers.", "anvilmq_local.", "anvilmq_pods."))
+    )

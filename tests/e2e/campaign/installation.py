@@ -9,7 +9,7 @@ import signal
 import aiohttp
 
 from anvilmq.admin import Admin
-from anvilmq.tooling.connection import Settings, create_transport
+from anvilmq.rpc.connection import Settings, create_transport
 from bench.pod_scale.api import path
 from bench.pod_scale.control_plane import HOST
 from bench.pod_scale.runner import ACCOUNT

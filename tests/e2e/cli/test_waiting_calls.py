@@ -26,7 +26,7 @@ from pathlib import Path
 from anvilmq import Anvil, Job
 from anvilmq.admin import Admin
 from anvilmq.options import StepOptions
-from anvilmq.tooling.connection import create_transport, read_settings
+from anvilmq.rpc.connection import create_transport, read_settings
 from anvilmq_proto.v1.job_service_pb2 import AddJobRequest
 
 app = Anvil()

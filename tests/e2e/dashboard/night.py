@@ -4,7 +4,7 @@ import json
 
 from playwright.async_api import expect
 
-from anvilmq.tooling import tick_history
+from anvilmq.management import tick_history
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_proto.v1.scheduler_service_pb2 import SchedulerSpec
 from tests.support import graphs

@@ -4,8 +4,8 @@ pods.
 
 import asyncio
 
-from anvilmq.manifests import convert, specs
-from anvilmq.manifests.definitions import compact_json
+from anvilmq_manifests import convert, specs
+from anvilmq_manifests.definitions import compact_json
 from anvilmq_operator import model
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import UpsertFlowTemplateRequest

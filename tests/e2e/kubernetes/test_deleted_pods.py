@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from anvilmq.pods.pod_status import container_state
+from anvilmq_pods.pod_status import container_state
 from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.pools import JOB_PODS, container, pod_handler
 from tests.e2e.kubernetes.waiting import wait_until

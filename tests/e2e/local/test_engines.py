@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq.local.engine import connection
+from anvilmq_local.engine import connection
 from tests.e2e.local.commands import Laptop
 from tests.support.manifests import step, template, write
 from tools.cluster.settings import ROOT

@@ -11,8 +11,8 @@ import stat
 import pytest
 
 from anvilmq import errors
-from anvilmq.local.engine import connection
-from anvilmq.local.engine.archives import Files
+from anvilmq_local.engine import connection
+from anvilmq_local.engine.archives import Files
 from tests.e2e.docs import readme, snippets
 from tests.support.manifests import container, env, resource, step, template, write
 from tests.support.waiting import wait_until

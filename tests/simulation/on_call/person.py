@@ -7,7 +7,7 @@ that name a tick or a run do what they are asked, so the person first checks tha
 import random
 from collections import Counter
 
-from anvilmq.tooling import tick_history
+from anvilmq.management import tick_history
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest

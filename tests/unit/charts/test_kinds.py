@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from anvilmq.manifests import inline
+from anvilmq_manifests import inline
 
 ROOT = Path(__file__).resolve().parents[3]
 KINDS = {

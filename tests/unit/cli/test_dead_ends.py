@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from anvilmq import errors
-from anvilmq.tooling.connection import DEFAULT_URL
+from anvilmq.rpc.connection import DEFAULT_URL
 
 PREVIEW = "schedule preview --cron '30 2 * * *' --time-zone Europe/Berlin --count 20"
 

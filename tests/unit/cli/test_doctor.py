@@ -11,7 +11,7 @@ import pytest
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling.connection import Settings
+from anvilmq.rpc.connection import Settings
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.owners import Owner

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from anvilmq.manifests import export
 from anvilmq_cli.flows import flow_files
+from anvilmq_manifests import export
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 MANIFEST = """

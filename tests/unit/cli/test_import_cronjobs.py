@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from anvilmq.manifests import yaml_loader
+from anvilmq_manifests import yaml_loader
 from tests.unit.cli.manifests import CONTAINER, cronjob
 
 SAMPLE = (Path(__file__).parents[2] / "support" / "cronjobs.yaml").read_text(encoding="utf-8")

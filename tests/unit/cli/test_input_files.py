@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq.manifests import yaml_loader
 from anvilmq_cli.jobs import json_lines
+from anvilmq_manifests import yaml_loader
 
 SCHEDULE = "name: a\nschedule: '@daily'\njobTemplate:\n  queue: q\n  name: n\n"
 

@@ -5,9 +5,10 @@ import json
 import pytest
 
 from anvilmq import errors
-from anvilmq.tooling import job_reasons, yaml_text
+from anvilmq.management import job_reasons
 from anvilmq_cli.calls import paging, waiting
 from anvilmq_cli.output import printer
+from anvilmq_manifests import yaml_text
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import types_pb2 as types
 from tests.support.rules import rule

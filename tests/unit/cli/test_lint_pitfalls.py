@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from anvilmq.manifests import foreign_references, strings
+from anvilmq_manifests import foreign_references, strings
 from tests.support.manifests import resource
 
 ARGO_VARIABLES = (

@@ -10,13 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from anvilmq import durations
-from anvilmq.manifests import yaml_loader
-from anvilmq.tooling import time_text, yaml_text
 from anvilmq_cli.flows import views
 from anvilmq_cli.output import tables
 from anvilmq_cli.output.printer import Format, Printer
 from anvilmq_cli.output.terminal import Terminal, escape_controls
 from anvilmq_cli.workers import worker_logs
+from anvilmq_common import time_text
+from anvilmq_manifests import yaml_loader, yaml_text
 from anvilmq_proto.v1.flow_template_service_pb2 import FlowTemplate
 
 JSON = st.recursive(

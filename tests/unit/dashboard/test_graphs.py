@@ -4,8 +4,8 @@ import itertools
 import re
 from html import unescape
 
-from anvilmq.tooling.flow_steps import FlowStep
 from anvilmq_dashboard.presentation import step_graph
+from anvilmq_operations.descriptions.flow_steps import FlowStep
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
 from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest

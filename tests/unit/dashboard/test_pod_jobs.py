@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from anvilmq.tooling.pod_progress import POD_KEY
+from anvilmq_pods.pod_progress import POD_KEY
 from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest
 from anvilmq_proto.v1.types_pb2 import Blocked
 from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest

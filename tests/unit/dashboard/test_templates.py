@@ -8,9 +8,9 @@ from html import unescape
 import pytest
 import yaml
 
-from anvilmq.tooling import flow_steps
 from anvilmq_broker.gateway.auth.tokens import Caller
 from anvilmq_dashboard.presentation import template_steps
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api

@@ -6,7 +6,7 @@ from html import unescape
 import pytest
 
 from anvilmq import errors
-from anvilmq.tooling import confirmations
+from anvilmq_operations.consent import confirmations
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api

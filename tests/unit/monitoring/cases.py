@@ -6,8 +6,8 @@ from typing import NamedTuple
 import pytest
 
 from anvilmq import errors
-from anvilmq.monitoring.problems.model import Kind
 from anvilmq_broker.engine.workers.sessions import Sessions
+from anvilmq_monitoring.problems.model import Kind
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from anvilmq_proto.v1 import system_service_pb2 as system_api

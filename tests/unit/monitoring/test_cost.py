@@ -1,7 +1,7 @@
 """The number of calls that the list of problems takes."""
 
 from anvilmq.admin import Admin
-from anvilmq.monitoring.problems import listing, snapshot
+from anvilmq_monitoring.problems import listing, snapshot
 from anvilmq_proto.v1.job_service_pb2 import AddJobBulkRequest
 from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, SettleJobsRequest
 from tests.support.faulty_transport import FaultyTransport

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq.monitoring.problems.model import Kind
 from anvilmq_cli.admin.problem_findings import CHECKS
+from anvilmq_monitoring.problems.model import Kind
 from tests.support import problem_reference
 from tests.unit.monitoring.cases import CASES
 from tests.unit.monitoring.scene import running_scene

@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq.monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.bodies import Format
 from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
 from anvilmq_proto.v1.queue_service_pb2 import PauseQueueRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest

@@ -4,9 +4,9 @@ from contextlib import asynccontextmanager
 
 from anvilmq import errors
 from anvilmq._transport.clock import SystemClock
-from anvilmq.monitoring.monitor import Monitor, Options
-from anvilmq.monitoring.notices.bodies import Format
-from anvilmq.monitoring.notices.delivery import parse_receiver
+from anvilmq_monitoring.monitor import Monitor, Options
+from anvilmq_monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.delivery import parse_receiver
 from anvilmq_proto.v1.worker_service_pb2 import SETTLE_OUTCOME_COMPLETE, SettleJobsRequest
 from tests.support.sample_shop import Shop
 

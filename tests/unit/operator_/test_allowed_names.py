@@ -5,10 +5,10 @@ import json
 import msgspec
 import pytest
 
-from anvilmq.manifests import inline, pod_references, specs
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import Handler, Pool
+from anvilmq_manifests import inline, pod_references, specs
 from anvilmq_operator import model
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import Handler, Pool
 
 POOL = Pool("shop", "anvilmq-runner", "uid")
 NAME = "$(params.name)"

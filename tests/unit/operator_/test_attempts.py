@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from anvilmq.pods import attempt as render
-from anvilmq.pods import pod_status
-from anvilmq.pods.attempt import AttemptId, PayloadUnusable
-from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator import conditions
 from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.pools import RunnerConfig
+from anvilmq_pods import attempt as render
+from anvilmq_pods import pod_status
+from anvilmq_pods.attempt import AttemptId, PayloadUnusable
+from anvilmq_pods.handlers import Handler, Pool
 from anvilmq_proto.v1 import types_pb2 as types
 
 POOL = Pool("shop", "batch", "uid-1")

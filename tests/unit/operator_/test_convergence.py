@@ -3,9 +3,9 @@
 import pytest
 
 from anvilmq import errors
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.context import Context
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, scheduler_service_pb2, types_pb2
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import make_scheduler, manual_reconciler

@@ -7,7 +7,7 @@ import msgspec.inspect
 import pytest
 import yaml
 
-from anvilmq.manifests import definitions, specs
+from anvilmq_manifests import definitions, specs
 from anvilmq_operator import model, pools
 from tests.unit.repository import tree
 from tests.unit.repository.tree import ROOT
@@ -62,7 +62,7 @@ def spec_schema(plural):
 def names_in_use():
     """Return the attributes that the operator and the converter read, and their strings."""
     names = set()
-    for directory in ("operator", "sdk/anvilmq/manifests", "sdk/anvilmq/pods"):
+    for directory in ("operator", "manifests/anvilmq_manifests", "pods/anvilmq_pods"):
         for path in tree.python_files(directory):
             for node in ast.walk(tree.parse(path)):
                 if isinstance(node, ast.Attribute):

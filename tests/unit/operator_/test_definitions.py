@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from anvilmq.manifests.definitions import spec_hash
+from anvilmq_manifests.definitions import spec_hash
 from anvilmq_operator import definitions, model
 from anvilmq_proto.v1 import flow_template_service_pb2, scheduler_service_pb2, types_pb2
 from tests.unit.operator_.harness import MANAGER, make_scheduler

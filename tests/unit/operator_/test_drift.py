@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from anvilmq.manifests import quantities
+from anvilmq_manifests import quantities
 from anvilmq_operator.plan import drift
 
 DESIRED: dict[str, Any] = {

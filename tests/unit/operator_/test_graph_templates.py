@@ -3,7 +3,7 @@
 import pytest
 
 from anvilmq._transport import versions
-from anvilmq.manifests import workspaces
+from anvilmq_manifests import workspaces
 from anvilmq_operator import conditions, model
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.unit.operator_.builders import make_run, pod

@@ -6,7 +6,6 @@ import copy
 import msgspec
 import pytest
 
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_common import tokens_file
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.context import DEMAND, HEALTH
@@ -14,6 +13,7 @@ from anvilmq_operator.controllers.pools import managed_pool
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import tokens
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2, worker_service_pb2
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.support.waiting import until

@@ -16,8 +16,8 @@ from yarl import URL
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.monitoring.notices.bodies import Format
-from anvilmq.monitoring.notices.delivery import Receiver
+from anvilmq_monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.delivery import Receiver
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import receivers
 from anvilmq_operator.controllers.notices.notices import Notices

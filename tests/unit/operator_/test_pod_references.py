@@ -7,11 +7,11 @@ from unittest import mock
 
 import pytest
 
-from anvilmq.manifests import pitfalls, pod_defaults, pod_references
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_broker.domain.flows import conditions as broker_conditions
+from anvilmq_manifests import pitfalls, pod_defaults, pod_references
 from anvilmq_operator import conditions, model
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_proto.v1 import flow_template_service_pb2, worker_service_pb2
 from tests.unit.operator_.runs import COMPLETE, resync
 

@@ -6,9 +6,9 @@ import pytest
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator.controllers.pools.managed_pool import ManagedPools
 from anvilmq_operator.controllers.pools.removed_handlers import RemovedHandlers
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
 from anvilmq_proto.v1.types_pb2 import JobState

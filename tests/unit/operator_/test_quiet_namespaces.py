@@ -3,9 +3,9 @@
 import msgspec
 import yaml
 
-from anvilmq.manifests import quantities
-from anvilmq.pods.handlers import MANAGED_POOL
+from anvilmq_manifests import quantities
 from anvilmq_operator import model
+from anvilmq_pods.handlers import MANAGED_POOL
 from tests.support.quiet_namespaces import JOB_REQUESTS, QUOTA, ROOT, SECTION, VALUES
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import make_scheduler, running

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq.admin import Admin
-from anvilmq.pods import attempt, workspace
-from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_operator import definitions, model
 from anvilmq_operator.pools import REVISION, PoolSpec
 from anvilmq_operator.runner import revisions
+from anvilmq_pods import attempt, workspace
+from anvilmq_pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_proto.v1.flow_service_pb2 import CancelFlowRequest, RetryFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import (
     UPDATE_POLICY_ALL_RUNS,

@@ -5,12 +5,12 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from anvilmq import Anvil, errors
-from anvilmq.pods.handlers import MANAGED_POOL, Http
-from anvilmq.runner import catch_all
-from anvilmq.runner.request import HttpHandler
+from anvilmq_handlers import catch_all
+from anvilmq_handlers.request import HttpHandler
 from anvilmq_operator import model
 from anvilmq_operator.render import pool
 from anvilmq_operator.runner import senders
+from anvilmq_pods.handlers import MANAGED_POOL, Http
 from tests.e2e.grpc.serving import serving
 from tests.support.broker_process import free_ports
 from tests.unit.operator_.harness import make_scheduler

@@ -1,11 +1,16 @@
 """Finds and parses the repository's Python files."""
 
 import ast
+import tomllib
 from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[3]
-PACKAGE_DIRECTORIES: Final = ("operator", "broker", "dashboard", "sdk", "cli", "common", "proto")
+_WHEEL: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"][
+    "targets"
+]["wheel"]
+PACKAGES: Final = tuple(Path(package).name for package in _WHEEL["packages"])
+PACKAGE_DIRECTORIES: Final = tuple(str(Path(package).parent) for package in _WHEEL["packages"])
 SOURCE_DIRECTORIES: Final = (*PACKAGE_DIRECTORIES, "tests", "tools", "bench", "examples")
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from anvilmq.manifests.specs import MemoryGrowth
-from anvilmq.pods import memory
+from anvilmq_manifests.specs import MemoryGrowth
+from anvilmq_pods import memory
 
 
 def resources(request=None, limit=None):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from anvilmq.manifests import quantities
-from anvilmq.tooling.restore_requests import Phase
+from anvilmq_manifests import quantities
+from anvilmq_manifests.restore_requests import Phase
 from anvilmq_operator import commands, conditions, model
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.plan.brokers import migration

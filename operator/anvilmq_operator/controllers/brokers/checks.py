@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from anvilmq import errors
-from anvilmq.tooling.connection import versions
+from anvilmq.rpc.connection import versions
 from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation
 from anvilmq_operator.plan import pods, rollout
 from anvilmq_operator.plan.brokers import broker as plan

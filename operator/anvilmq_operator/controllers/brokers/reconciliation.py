@@ -9,7 +9,7 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.paging import all_pages
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients.rpc import PAGE
 from anvilmq_operator.controllers.brokers.restores import Restorer

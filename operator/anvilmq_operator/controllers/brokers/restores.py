@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq import errors
-from anvilmq.tooling.restore_requests import ANNOTATION, Phase
+from anvilmq_manifests.restore_requests import ANNOTATION, Phase
 from anvilmq_operator import model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers.brokers import broker_events

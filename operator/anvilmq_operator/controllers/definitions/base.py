@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 
 from anvilmq import errors
-from anvilmq.manifests import field_paths
+from anvilmq_manifests import field_paths
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.plan import verdicts, view

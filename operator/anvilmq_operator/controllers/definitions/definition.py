@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import definitions, model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers.context import HANDLERS, Context
@@ -19,6 +18,7 @@ from anvilmq_operator.plan.definitions import definition as plan
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.reasons import Reason
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import (
     system_service_pb2,
     types_pb2,

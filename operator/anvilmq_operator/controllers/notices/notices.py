@@ -16,9 +16,9 @@ import structlog
 from msgspec.structs import replace
 
 from anvilmq import errors
-from anvilmq.monitoring.notices.bodies import MAX_LISTED, RECOVERED
-from anvilmq.monitoring.notices.delivery import Receiver, Refused
-from anvilmq.monitoring.notices.ledger import Report
+from anvilmq_monitoring.notices.bodies import MAX_LISTED, RECOVERED
+from anvilmq_monitoring.notices.delivery import Receiver, Refused
+from anvilmq_monitoring.notices.ledger import Report
 from anvilmq_operator import model
 from anvilmq_operator.clients import notice_runs, receivers
 from anvilmq_operator.clients.kube import Kube

@@ -6,8 +6,8 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from anvilmq.monitoring.notices.ledger import Ledger, Record, Report
-from anvilmq.monitoring.problems import snapshot
+from anvilmq_monitoring.notices.ledger import Ledger, Record, Report
+from anvilmq_monitoring.problems import snapshot
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.plan.notices import coverage

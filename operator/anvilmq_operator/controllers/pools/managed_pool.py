@@ -15,10 +15,8 @@ from collections import defaultdict
 from typing import Final
 
 from anvilmq import errors
-from anvilmq.manifests import inline, pod_references
-from anvilmq.pods import attempt, parts, workspace
-from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
-from anvilmq.runner.request_parts import check_url
+from anvilmq_handlers.request_parts import check_url
+from anvilmq_manifests import inline, pod_references
 from anvilmq_operator import model
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.kube import Kube
@@ -36,6 +34,8 @@ from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import Manifest
 from anvilmq_operator.render import names as n
 from anvilmq_operator.settings import Settings
+from anvilmq_pods import attempt, parts, workspace
+from anvilmq_pods.handlers import MANAGED_POOL, Handler, Pool
 
 OWNER_KINDS: Final = (model.JOB_SCHEDULER, model.FLOW_TEMPLATE)
 DRY_RUN_EVERY_MS: Final = 600_000

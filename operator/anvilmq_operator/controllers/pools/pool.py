@@ -8,11 +8,9 @@ from typing import Any, Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.manifests import inline, pitfalls
-from anvilmq.manifests.specs import ManifestError
-from anvilmq.pods import attempt, parts
-from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq.worker import MAX_QUEUES
+from anvilmq_manifests import inline, pitfalls
+from anvilmq_manifests.specs import ManifestError
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.conditions import DesiredCondition
@@ -30,6 +28,8 @@ from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_operator.render import Manifest, tokens
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import pool as render
+from anvilmq_pods import attempt, parts
+from anvilmq_pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_proto.v1.queue_service_pb2 import GetQueueDemandRequest, GetQueueDemandResponse
 
 MAX_POLL_S: Final = 2.0

@@ -11,9 +11,8 @@ import structlog
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.manifests import inline
-from anvilmq.pods import attempt
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.paging import all_pages
+from anvilmq_manifests import inline
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
 from anvilmq_operator.clients.events import Events
@@ -22,6 +21,7 @@ from anvilmq_operator.clients.rpc import PAGE, Brokers
 from anvilmq_operator.controllers import database_claims
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.plan.view import BrokerState
+from anvilmq_pods import attempt
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, system_service_pb2, types_pb2
 
 _UNFINISHED: Final = [

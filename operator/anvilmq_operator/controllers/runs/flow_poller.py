@@ -18,7 +18,7 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.manifests import inline
+from anvilmq_manifests import inline
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
 from anvilmq_operator.controllers.context import Context

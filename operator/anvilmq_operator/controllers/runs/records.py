@@ -12,8 +12,8 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.manifests.recreate_policy import value_problem
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.paging import all_pages
+from anvilmq_manifests.recreate_policy import value_problem
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.clients.rpc import PAGE

@@ -9,8 +9,7 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.manifests import recreate_policy
-from anvilmq.pods import attempt
+from anvilmq_manifests import recreate_policy
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.clients import observe, runs
 from anvilmq_operator.controllers.context import Context
@@ -27,6 +26,7 @@ from anvilmq_operator.plan.runs import run as plan
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import Condition, Reason
+from anvilmq_pods import attempt
 from anvilmq_proto.v1.system_service_pb2 import RunRecord
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_CANCELLED
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.manifests import pitfalls
+from anvilmq_manifests import pitfalls
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.definitions.base import Kind

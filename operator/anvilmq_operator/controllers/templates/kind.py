@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.manifests import pitfalls
-from anvilmq.manifests.specs import TemplateSpec
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
+from anvilmq_manifests import pitfalls
+from anvilmq_manifests.specs import TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.definitions.base import Kind

@@ -10,8 +10,8 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from anvilmq import errors
-from anvilmq.manifests import inline
-from anvilmq.manifests.definitions import spec_hash
+from anvilmq_manifests import inline
+from anvilmq_manifests.definitions import spec_hash
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.errors import KubeError

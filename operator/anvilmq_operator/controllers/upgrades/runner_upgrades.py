@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from anvilmq.pods.handlers import POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.controllers.context import Context
@@ -19,6 +18,7 @@ from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.render import Manifest
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.pool import RunnerRelease
+from anvilmq_pods.handlers import POOL_LABEL
 
 
 @dataclass

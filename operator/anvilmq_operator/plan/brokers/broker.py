@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import quantities
+from anvilmq_manifests import quantities
 from anvilmq_operator import model
 from anvilmq_operator import render as rendering
 from anvilmq_operator.model import EffectiveBroker

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import quantities
-from anvilmq.tooling import health
 from anvilmq_common import certificate_dates
+from anvilmq_manifests import quantities
+from anvilmq_monitoring import health
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.model import EffectiveBroker

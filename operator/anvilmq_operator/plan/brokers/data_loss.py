@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq.tooling import time_text
-from anvilmq.tooling.restore_requests import Phase
+from anvilmq_common import time_text
+from anvilmq_manifests.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import pods

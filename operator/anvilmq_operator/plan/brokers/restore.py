@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq.tooling.restore_requests import (
+from anvilmq_manifests.restore_requests import (
     ANNOTATION,
     EXCLUSIVE_PHASES,
     REPLACED_PREFIX,

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import inline, pitfalls, workspaces
-from anvilmq.manifests.definitions import spec_hash
-from anvilmq.manifests.specs import ManifestError, TemplateSpec
+from anvilmq_manifests import inline, pitfalls, workspaces
+from anvilmq_manifests.definitions import spec_hash
+from anvilmq_manifests.specs import ManifestError, TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import blockers, deadlines, verdicts, view

@@ -6,10 +6,10 @@ from collections.abc import Collection, Container
 
 from msgspec.structs import replace
 
-from anvilmq.monitoring.notices.ledger import Report
-from anvilmq.monitoring.problems import listing
-from anvilmq.monitoring.problems.model import Kind, Problem, SubjectType
-from anvilmq.monitoring.problems.snapshot import Snapshot
+from anvilmq_monitoring.notices.ledger import Report
+from anvilmq_monitoring.problems import listing
+from anvilmq_monitoring.problems.model import Kind, Problem, SubjectType
+from anvilmq_monitoring.problems.snapshot import Snapshot
 from anvilmq_operator.plan.notices.notice_subjects import Reading
 from anvilmq_proto.v1.queue_service_pb2 import RecentFailures
 from anvilmq_proto.v1.types_pb2 import Job

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.monitoring.notices import bodies
-from anvilmq.monitoring.notices.bodies import MAX_LISTED, MAX_TEXT, TEST, Format, Item
-from anvilmq.monitoring.notices.ledger import Report
-from anvilmq.monitoring.problems.model import harmless_prose
-from anvilmq.tooling import flow_steps
+from anvilmq_monitoring.notices import bodies
+from anvilmq_monitoring.notices.bodies import MAX_LISTED, MAX_TEXT, TEST, Format, Item
+from anvilmq_monitoring.notices.ledger import Report
+from anvilmq_monitoring.problems.model import harmless_prose
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_operator import commands, conditions, model
 from anvilmq_operator.plan.notices.notices import Change, Topic
 from anvilmq_operator.reasons import Reason

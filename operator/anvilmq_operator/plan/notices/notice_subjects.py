@@ -16,8 +16,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq.tooling import repairing
-from anvilmq.tooling.proto_values import enum_name
+from anvilmq.management import repairing
+from anvilmq.rpc.proto_values import enum_name
 from anvilmq_operator import conditions, model
 from anvilmq_operator.reasons import POLICY_OBSTACLES, WAITING, Condition, Reason, Status
 from anvilmq_proto.v1 import system_service_pb2, types_pb2

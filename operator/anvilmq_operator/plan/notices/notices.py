@@ -15,8 +15,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq.monitoring.notices import ledger
-from anvilmq.monitoring.notices.bodies import RECOVERED, TEST
+from anvilmq_monitoring.notices import ledger
+from anvilmq_monitoring.notices.bodies import RECOVERED, TEST
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.notices.notice_subjects import Failure, Health, Problem, Subject
 from anvilmq_operator.reasons import Reason

@@ -7,8 +7,12 @@ from collections.abc import Sequence
 import msgspec
 
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods.attempt import DISRUPTION, FAILURE, SUCCESS, VERDICT, AttemptId
-from anvilmq.pods.pod_status import (
+from anvilmq_handlers.output import with_detail
+from anvilmq_operator import conditions
+from anvilmq_operator.plan import pods
+from anvilmq_operator.plan.pods import Live
+from anvilmq_pods.attempt import DISRUPTION, FAILURE, SUCCESS, VERDICT, AttemptId
+from anvilmq_pods.pod_status import (
     Failure,
     container_state,
     failure,
@@ -16,10 +20,6 @@ from anvilmq.pods.pod_status import (
     is_finished,
     main_containers,
 )
-from anvilmq.runner.output import with_detail
-from anvilmq_operator import conditions
-from anvilmq_operator.plan import pods
-from anvilmq_operator.plan.pods import Live
 from anvilmq_proto.v1 import types_pb2
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq.manifests import recreate_policy
-from anvilmq.manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
+from anvilmq_manifests import recreate_policy
+from anvilmq_manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
 from anvilmq_operator import model
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from anvilmq.manifests.definitions import spec_hash
-from anvilmq.manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
+from anvilmq_manifests.definitions import spec_hash
+from anvilmq_manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.runs import policy, run
 from anvilmq_operator.plan.verdicts import Verdict

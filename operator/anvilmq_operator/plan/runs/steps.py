@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from anvilmq.tooling import flow_steps, job_reasons
+from anvilmq.management import job_reasons
+from anvilmq_operations.descriptions import flow_steps
 from anvilmq_operator import conditions
 from anvilmq_operator.conditions import MAX_STEP_MESSAGE
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2

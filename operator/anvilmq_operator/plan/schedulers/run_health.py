@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from anvilmq.tooling.health import OLD_QUEUE_ADVICE
+from anvilmq_monitoring.health import OLD_QUEUE_ADVICE
 from anvilmq_operator import conditions
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import blockers, view

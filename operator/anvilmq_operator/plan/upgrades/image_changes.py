@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq.tooling.restore_requests import Phase
+from anvilmq_manifests.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import pods, rollout
 from anvilmq_operator.plan.brokers.broker import Observed

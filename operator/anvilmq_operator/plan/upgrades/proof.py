@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.pods import parts
+from anvilmq_pods import parts
 
 Values = Mapping[str, Any]
 """The operator's settings by path, such as "podTemplate.nodeSelector". An unset one is None."""

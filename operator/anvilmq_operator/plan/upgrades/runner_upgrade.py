@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq.pods import parts
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import pods, rollout
@@ -25,6 +24,7 @@ from anvilmq_operator.plan.upgrades.proof import Values
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import pool as render
 from anvilmq_operator.render.pool import RunnerRelease
+from anvilmq_pods import parts
 
 RELEASE: Final = f"{model.GROUP}/runner-release"
 TRIAL: Final = f"{model.GROUP}/runner-trial"

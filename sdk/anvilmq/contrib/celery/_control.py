@@ -28,7 +28,7 @@ from anvilmq._producer.client import Client
 from anvilmq.app import Anvil
 from anvilmq.contrib.celery import _messages
 from anvilmq.job_info import JobInfo
-from anvilmq.tooling.paging import all_pages
+from anvilmq.rpc.paging import all_pages
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import worker_service_pb2 as workers
 from anvilmq_proto.v1.event_service_pb2 import BroadcastRequest, BroadcastResponse

@@ -7,7 +7,7 @@ import shutil
 import pytest
 import yaml
 
-from anvilmq.manifests import definitions, yaml_loader
+from anvilmq_manifests import definitions, yaml_loader
 from tests.e2e.kubernetes import pools, resources
 from tools.cluster.commands import run
 from tools.cluster.settings import ROOT

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from anvilmq.manifests import yaml_loader
+from anvilmq_manifests import yaml_loader
 
 DOCUMENTS = int(os.environ.get("ANVILMQ_TEST_DOCUMENTS", "1500"))
 WORDS = """

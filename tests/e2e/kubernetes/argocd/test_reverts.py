@@ -11,8 +11,8 @@ from contextlib import ExitStack, contextmanager
 import pytest
 import yaml
 
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_broker.store.db import migrations
+from anvilmq_pods.handlers import MANAGED_POOL
 from tests.e2e.kubernetes import plugin, pools, resources
 from tests.e2e.kubernetes.argocd.application import Application
 from tests.e2e.kubernetes.argocd.sites import BACKUP_SECRET, Bucket

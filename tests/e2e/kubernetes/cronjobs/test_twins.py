@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from tests.e2e.kubernetes import pools, twins
 from tests.e2e.kubernetes.shared_objects import cluster_objects
 from tests.e2e.kubernetes.twins import NATIVE, OURS, cronjob

@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from tests.e2e.kubernetes import pools, twins
 from tests.e2e.kubernetes.twins import NATIVE, OURS, cronjob
 from tests.e2e.kubernetes.waiting import wait_until

@@ -2,7 +2,7 @@
 substitutes.
 """
 
-from anvilmq.manifests import parsing
+from anvilmq_manifests import parsing
 from tests.e2e.docs import snippets
 from tests.support.manifests import BUSYBOX, container, resource, secret
 from tools.cluster import commands, settings

@@ -11,7 +11,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from anvilmq.tooling import proto_values
+from anvilmq.rpc import proto_values
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, scheduler_service_pb2, types_pb2
 from tests.e2e.kubernetes import pools, resources
 from tests.e2e.kubernetes.local_runs import generated_pods

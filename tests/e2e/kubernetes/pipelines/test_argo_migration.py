@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from anvilmq import errors
-from anvilmq.manifests.pod_references import RESERVED
+from anvilmq_manifests.pod_references import RESERVED
 from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.resources import ADMIN
 from tests.e2e.kubernetes.waiting import wait_until

@@ -9,7 +9,7 @@ import json
 from contextlib import suppress
 
 from anvilmq import errors
-from anvilmq.pods.handlers import MANAGED_POOL
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1.flow_service_pb2 import (
     DecideApprovalRequest,
     DecideApprovalResponse,

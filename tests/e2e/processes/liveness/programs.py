@@ -16,7 +16,7 @@ from pathlib import Path
 
 import aiohttp
 
-from anvilmq.pods.handlers import MANAGED_POOL
+from anvilmq_pods.handlers import MANAGED_POOL
 from tests.e2e.processes.operator_.runner_rig import TEMPLATE
 from tests.support.broker_process import free_ports
 from tests.support.environment import without_settings
@@ -44,7 +44,7 @@ async def ship(job, order: int) -> None: ...
 _RUNNER = """
 import sys
 from pathlib import Path
-from anvilmq.pods.handlers import MANAGED_POOL, Pool
+from anvilmq_pods.handlers import MANAGED_POOL, Pool
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import pool
 from anvilmq_operator.runner import program, settings

@@ -7,12 +7,12 @@ import secrets
 import pytest
 
 from anvilmq import JobFailed
-from anvilmq.manifests import convert, inline, specs
-from anvilmq.manifests.definitions import compact_json
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import MANAGED_POOL, Pool
+from anvilmq_manifests import convert, inline, specs
+from anvilmq_manifests.definitions import compact_json
 from anvilmq_operator import model
 from anvilmq_operator.pools import RunnerConfig
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import MANAGED_POOL, Pool
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import job_service_pb2 as jobs

@@ -6,12 +6,12 @@ import re
 import pytest
 
 from anvilmq import Anvil
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import cleanup, cluster, program, start_reports, watches
 from anvilmq_operator.settings import Access
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import Handler, Pool
 from anvilmq_proto.v1 import job_service_pb2
 from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import until

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from anvilmq.pods import attempt
 from anvilmq_operator import conditions
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.watches import Watches
+from anvilmq_pods import attempt
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import RUNNING, SOON, TEMPLATE, handle_is
 from tests.support.waiting import until

@@ -6,7 +6,7 @@ tests/e2e/kubernetes/test_kubelet_stops.py checks that a real kubelet sends thes
 import pytest
 
 from anvilmq import errors
-from anvilmq.pods import attempt
+from anvilmq_pods import attempt
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import WAIT
 

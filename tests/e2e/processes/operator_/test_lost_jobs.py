@@ -5,10 +5,10 @@ from unittest import mock
 import pytest
 
 from anvilmq import JobFailed
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import cleanup
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import Handler, Pool
 from anvilmq_proto.v1 import system_service_pb2, worker_service_pb2
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import RUNNING, TEMPLATE, WAIT

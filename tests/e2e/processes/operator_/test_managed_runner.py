@@ -11,13 +11,13 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from anvilmq import JobFailed
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from anvilmq_operator import model
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import pool
 from anvilmq_operator.runner import cleanup, managed, removed_history
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_proto.v1 import job_service_pb2
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import LONG_AGO, RUNNING, SOON, TEMPLATE, WAIT

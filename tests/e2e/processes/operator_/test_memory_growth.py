@@ -5,10 +5,10 @@ import copy
 import pytest
 
 from anvilmq import JobFailed, fixed
-from anvilmq.manifests.specs import MemoryGrowth
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import Handler, Pool
+from anvilmq_manifests.specs import MemoryGrowth
 from anvilmq_operator.pools import RunnerConfig
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import Handler, Pool
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import WAIT

@@ -8,8 +8,8 @@ import json
 import pytest
 
 from anvilmq import Job, JobFailed, Worker, errors
-from anvilmq.pods import attempt
 from anvilmq_operator.runner import cleanup, pod_results
+from anvilmq_pods import attempt
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import WAIT
 from tests.support.waiting import until

@@ -10,11 +10,11 @@ import pytest
 
 from anvilmq import Anvil, JobFailed, exponential, fixed
 from anvilmq._worker import dispatcher
-from anvilmq.pods import attempt
-from anvilmq.pods.handlers import Handler, PodHistory, Pool
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import program
 from anvilmq_operator.settings import Access
+from anvilmq_pods import attempt
+from anvilmq_pods.handlers import Handler, PodHistory, Pool
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import (
     LONG_AGO,

@@ -7,13 +7,13 @@ from unittest import mock
 import pytest
 
 from anvilmq import Anvil, JobFailed
-from anvilmq.pods import attempt
-from anvilmq.pods.deadline import Deadline
-from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import quota_line
+from anvilmq_pods import attempt
+from anvilmq_pods.deadline import Deadline
+from anvilmq_pods.handlers import Handler, Pool
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import RUNNING, TEMPLATE, WAIT
 from tests.support.broker_process import BrokerProcess

@@ -7,11 +7,11 @@ import pytest
 from aiohttp import web
 
 from anvilmq import JobFailed, errors, fixed
-from anvilmq.pods import attempt, dependencies
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator.runner import cleanup, pod_attempt
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.workspaces import StepWorkspace
+from anvilmq_pods import attempt, dependencies
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig
 from tests.e2e.processes.operator_.pipeline_rig import CLAIM, SMALL, claim_name, pod_spec, step

@@ -8,8 +8,6 @@ import json
 import pytest
 
 from anvilmq import JobFailed, errors
-from anvilmq.pods import attempt, predecessors
-from anvilmq.pods.handlers import PodHistory
 from anvilmq_operator.runner import (
     cleanup,
     cluster,
@@ -17,6 +15,8 @@ from anvilmq_operator.runner import (
     start_reports,
     watches,
 )
+from anvilmq_pods import attempt, predecessors
+from anvilmq_pods.handlers import PodHistory
 from anvilmq_proto.v1 import job_service_pb2
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig

@@ -3,8 +3,8 @@
 import pytest
 
 from anvilmq import JobFailed
-from anvilmq.pods import attempt
 from anvilmq_operator.runner import cleanup, pod_attempt, stopping
+from anvilmq_pods import attempt
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig

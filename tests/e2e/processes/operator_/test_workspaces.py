@@ -8,11 +8,11 @@ from unittest import mock
 import pytest
 
 from anvilmq import JobFailed, errors
-from anvilmq.manifests import pod_references
-from anvilmq.pods import attempt
 from anvilmq_common.workspaces import parse_use
+from anvilmq_manifests import pod_references
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.workspaces import StepWorkspace
+from anvilmq_pods import attempt
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest

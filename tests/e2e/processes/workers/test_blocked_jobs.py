@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from anvilmq import Anvil, Job, Retry, testing
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from anvilmq_proto.v1 import job_service_pb2, queue_service_pb2, scheduler_service_pb2
 from tests.support.broker_process import BrokerProcess
 from tests.support.rules import rule

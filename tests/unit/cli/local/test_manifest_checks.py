@@ -7,10 +7,10 @@ import pytest
 import structlog
 
 from anvilmq import testing
-from anvilmq.local import bundle
 from anvilmq_cli import main
 from anvilmq_cli.context import Environment
 from anvilmq_cli.output.terminal import Terminal
+from anvilmq_local import bundle
 from tests.e2e.kubernetes.api.invalid_resources import INVALID
 from tests.e2e.kubernetes.api.valid_resources import VALID
 from tests.support.manifests import resource, secret, step, template, write

@@ -65,7 +65,7 @@ def test_backoff_is_announced(run, server):
 
 def test_burst_from_a_pod_is_printed_whole(run, monkeypatch):
     lines = [f"line {number}" for number in range(3_000)]
-    monkeypatch.setattr("anvilmq.local.stubs.StubFailed.__str__", lambda _: "\n".join(lines))
+    monkeypatch.setattr("anvilmq_local.stubs.StubFailed.__str__", lambda _: "\n".join(lines))
     _, _, err = run([template(step("a"))], "--fail", "a")
     assert re.findall(r"line \d+", err) == lines
 

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from anvilmq.tooling import job_reasons
+from anvilmq.management import job_reasons
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.metrics import MAX_QUEUES

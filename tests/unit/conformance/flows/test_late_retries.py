@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from anvilmq.pods import workspace
 from anvilmq_broker.gateway.status import Failure
+from anvilmq_pods import workspace
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
 from tests.support.rules import rule

@@ -10,9 +10,9 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from yarl import URL
 
-from anvilmq.monitoring.notices.bodies import Format
-from anvilmq.monitoring.notices.delivery import Receiver
 from anvilmq_broker.backup.locations.s3 import S3Location
+from anvilmq_monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.delivery import Receiver
 from anvilmq_operator import model, proxies
 from anvilmq_operator.clients import receivers
 from anvilmq_operator.render.names import Names

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import REMOVAL
+from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import ListFlowsRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest

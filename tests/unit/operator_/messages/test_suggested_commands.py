@@ -13,7 +13,7 @@ from tests.unit.operator_.restores.cluster import Cluster
 ROOT = Path(__file__).resolve().parents[4]
 OPERATOR = ROOT / "operator/anvilmq_operator"
 MESSAGE_SOURCES = [OPERATOR, ROOT / "broker/anvilmq_broker", ROOT / "sdk/anvilmq/tooling"]
-RUNNER_SOURCES = [OPERATOR / "runner", ROOT / "sdk/anvilmq/pods"]
+RUNNER_SOURCES = [OPERATOR / "runner", ROOT / "pods/anvilmq_pods"]
 COMMAND = re.compile(r"(?<![\w./-])(?:kubectl|anvilmq) [a-zX-][^`;]*")
 WITHOUT_NAMESPACE = ("kubectl taint node", "anvilmq admin salvage")
 

@@ -4,7 +4,7 @@ threats to it.
 
 import msgspec
 
-from anvilmq.monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.bodies import Format
 from anvilmq_operator import model
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_proto.v1 import system_service_pb2 as pb

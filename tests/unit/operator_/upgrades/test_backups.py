@@ -5,7 +5,7 @@ import json
 import pytest
 
 from anvilmq import errors
-from anvilmq.monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.bodies import Format
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.upgrades import upgrade_backups
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices

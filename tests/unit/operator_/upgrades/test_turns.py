@@ -5,7 +5,7 @@ import json
 import random
 
 from anvilmq._transport import versions
-from anvilmq.monitoring.notices.bodies import Format
+from anvilmq_monitoring.notices.bodies import Format
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_operator.render.names import CLAIM

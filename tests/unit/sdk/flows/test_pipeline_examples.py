@@ -13,10 +13,10 @@ import yaml
 
 from anvilmq import Anvil, Fail, Job, errors, testing
 from anvilmq._jobs import flow_templates
-from anvilmq.manifests import inline
-from anvilmq.pods import attempt, results
-from anvilmq.pods.handlers import Handler, HandlerOwner, Pool
 from anvilmq_cli.flows import flow_files
+from anvilmq_manifests import inline
+from anvilmq_pods import attempt, results
+from anvilmq_pods.handlers import Handler, HandlerOwner, Pool
 
 DIRECTORY = Path(__file__).resolve().parents[4] / "examples" / "pipelines"
 DISK_FULL = "step 'migrate' failed: Fail: disk full"

@@ -5,12 +5,12 @@ template.
 import msgspec
 import pytest
 
-from anvilmq.manifests import convert, pod_references, specs
 from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import StepKind, StepOptions
 from anvilmq_dashboard.presentation import template_steps
+from anvilmq_manifests import convert, pod_references, specs
 
 REFERENCES = {
     "$(steps.job.result)": ["job"],

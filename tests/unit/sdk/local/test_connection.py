@@ -15,8 +15,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from anvilmq.local.engine import connection, settings
-from anvilmq.local.engine.connection import EngineError
+from anvilmq_local.engine import connection, settings
+from anvilmq_local.engine.connection import EngineError
 
 
 @pytest.fixture

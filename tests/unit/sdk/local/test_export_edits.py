@@ -9,8 +9,8 @@ import tarfile
 import msgspec
 import pytest
 
-from anvilmq.local import exporting, fixtures
-from anvilmq.local.file_history import FileHistory
+from anvilmq_local import exporting, fixtures
+from anvilmq_local.file_history import FileHistory
 
 
 class Project:

@@ -9,7 +9,7 @@ import tarfile
 
 import pytest
 
-from anvilmq.local import exporting, fixtures
+from anvilmq_local import exporting, fixtures
 
 
 def extract(directory, *members):

@@ -7,9 +7,9 @@ import json
 import pytest
 from docker.errors import NotFound
 
-from anvilmq.local.engine.connection import Engine
-from anvilmq.local.engine.images import Images
-from anvilmq.local.kubelet import Unresolved
+from anvilmq_local.engine.connection import Engine
+from anvilmq_local.engine.images import Images
+from anvilmq_local.kubelet import Unresolved
 
 
 class ArmApi:

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from anvilmq import testing
-from anvilmq.local import bundle, preflight, steps
+from anvilmq_local import bundle, preflight, steps
 from tests.e2e.kubernetes.local_runs import examples, generated_pods
 from tests.support.manifests import template, write
 from tools.cluster.settings import ROOT

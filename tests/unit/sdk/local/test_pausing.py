@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 from docker.errors import APIError
 
-from anvilmq.local.engine import connection, containers
 from anvilmq.outcomes import HandlerFailed
+from anvilmq_local.engine import connection, containers
 
 
 async def test_engine_that_cannot_pause_refuses_the_mount():

@@ -1,6 +1,6 @@
 """A local pod gets the files of every source of a projected volume."""
 
-from anvilmq.local import bundle, kubelet
+from anvilmq_local import bundle, kubelet
 from tests.support.manifests import secret, write
 
 

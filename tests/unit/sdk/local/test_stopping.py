@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from anvilmq import testing
-from anvilmq.local import stopping
-from anvilmq.local.runner import Runner
+from anvilmq_local import stopping
+from anvilmq_local.runner import Runner
 from tests.support.manifests import step, template, write
 
 

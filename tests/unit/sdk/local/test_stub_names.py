@@ -9,8 +9,8 @@ import warnings
 import pytest
 
 from anvilmq import testing
-from anvilmq.local import patterns
-from anvilmq.local.patterns import ANY_INDEX, Coverage
+from anvilmq_local import patterns
+from anvilmq_local.patterns import ANY_INDEX, Coverage
 from tests.support.manifests import step, template, write
 from tests.support.random_pipelines import Pipeline, without_indexes
 from tests.support.request_steps import Recorder

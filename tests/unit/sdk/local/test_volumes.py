@@ -4,12 +4,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from anvilmq.local.bundle import Bundle
-from anvilmq.local.engine.archives import Files
-from anvilmq.local.engine.volumes import PodVolumes
-from anvilmq.local.engine.workspaces import Volume
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods.notes import Notes
+from anvilmq_local.bundle import Bundle
+from anvilmq_local.engine.archives import Files
+from anvilmq_local.engine.volumes import PodVolumes
+from anvilmq_local.engine.workspaces import Volume
+from anvilmq_pods.notes import Notes
 
 
 async def mount_sub_path(sub_path, pod_directory, host_volumes):

@@ -9,11 +9,11 @@ import pytest
 
 from anvilmq import Anvil, Graph, testing
 from anvilmq.admin import Admin
-from anvilmq.local.engine.workspaces import Workspaces
-from anvilmq.local.runner import Workspace
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods.workspace_records import Recording
 from anvilmq_common.workspaces import parse_use
+from anvilmq_local.engine.workspaces import Workspaces
+from anvilmq_local.runner import Workspace
+from anvilmq_pods.workspace_records import Recording
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
 
 DAY_S = 86_400

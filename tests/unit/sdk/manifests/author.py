@@ -3,8 +3,8 @@
 import json
 
 from anvilmq import errors, testing
-from anvilmq.local import bundle
-from anvilmq.manifests.specs import ManifestError
+from anvilmq_local import bundle
+from anvilmq_manifests.specs import ManifestError
 from tests.support.manifests import env, step, template, write
 
 AWKWARD = 'it\'s "$50" `date` $(V) $$\nsecond  line'

@@ -2,8 +2,8 @@
 
 import pytest
 
-from anvilmq.manifests import parsing
-from anvilmq.manifests.specs import ManifestError
+from anvilmq_manifests import parsing
+from anvilmq_manifests.specs import ManifestError
 
 
 def nested_through_aliases(levels):

@@ -8,10 +8,10 @@ from datetime import UTC, date, datetime, timedelta
 import pytest
 
 from anvilmq import testing
-from anvilmq.local import bundle
-from anvilmq.manifests import pitfalls
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_common import references
+from anvilmq_local import bundle
+from anvilmq_manifests import pitfalls
+from anvilmq_manifests.specs import ManifestError
 from tests.support.manifests import env, resource, step, template, write
 from tests.unit.sdk.manifests.author import (
     AWKWARD,

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from anvilmq import testing
-from anvilmq.manifests import pitfalls
+from anvilmq_manifests import pitfalls
 from tests.support.manifests import env, step, template, write
 
 VALUES = [

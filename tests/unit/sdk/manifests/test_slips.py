@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from anvilmq.manifests import admission, definitions, pitfalls
-from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.input import cron_rules, template_rules
 from anvilmq_cli.schedules import schedule_files
+from anvilmq_manifests import admission, definitions, pitfalls
+from anvilmq_manifests.specs import ManifestError
 from tests.support import manual_manifests
 from tests.support.manifests import resource, step, template
 

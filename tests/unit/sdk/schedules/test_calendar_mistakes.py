@@ -5,8 +5,8 @@ from datetime import UTC, date, datetime
 import pytest
 
 from anvilmq import Anvil, Job, errors, graphs, testing
-from anvilmq.runner import details
 from anvilmq_broker.domain.schedules import first_weeks, tick_records
+from anvilmq_handlers import details
 from tests.support.rules import rule
 
 pytestmark = rule("6.21")

@@ -1,0 +1,1 @@
+"""Descriptions of flows, runs, schedules and durable jobs for display."""
