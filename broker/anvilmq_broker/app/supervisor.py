@@ -26,6 +26,7 @@ import structlog
 from msgspec.structs import replace
 
 from anvilmq_broker import heap
+from anvilmq_broker.app import driver
 from anvilmq_broker.app.addresses import AddressTaken, reserve_address
 from anvilmq_broker.app.child import Child
 from anvilmq_broker.app.control import EXIT_STARTUP_ERROR, Fatal, Start
@@ -107,7 +108,7 @@ class Supervisor:
                 "broker_starting",
                 grpc=str(grpc),
                 http=str(http),
-                store=self._settings.store,
+                **await driver.log_fields(self._settings),
                 commit_interval_ms=self._settings.commit_interval,
             )
             try:

@@ -3,7 +3,7 @@ be loaded.
 """
 
 import asyncio
-import re
+import json
 import subprocess
 import sys
 
@@ -31,6 +31,18 @@ assert "anvilmq_broker.store.db.libsql.volume" not in sys.modules
 """
 
 
+def logged_drivers(broker):
+    lines = [line for line in broker.log.read_text().splitlines() if '"driver"' in line]
+    return {record["event"]: record["driver"] for record in map(json.loads, lines)}
+
+
+def test_first_log_line_names_the_driver_that_the_engine_uses(tmp_path):
+    with BrokerProcess(tmp_path) as broker:
+        pass
+    drivers = logged_drivers(broker)
+    assert drivers["broker_starting"] == drivers["engine_serving"]
+
+
 def test_testing_env_works_without_libsql():
     subprocess.run([sys.executable, "-c", USE_TESTING_ENV], check=True)
 
@@ -53,5 +65,5 @@ async def test_broker_without_libsql_keeps_jobs_across_sigkill(tmp_path):
         async with admin(broker.url) as client:
             assert (await client.get_server_info(GetServerInfoRequest())).store_driver == "sqlite3"
     assert len(load.history.finals) == 1
-    assert re.search(r"driver\W+sqlite3", broker.log.read_text())
+    assert logged_drivers(broker) == {"broker_starting": "sqlite3", "engine_serving": "sqlite3"}
     assert "ANVILMQ_LIBSQL_LIBRARY has no effect" in broker.log.read_text()

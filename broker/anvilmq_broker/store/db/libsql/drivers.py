@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sqlite3
-from importlib.util import find_spec
 from pathlib import Path
 
+from anvilmq_broker.store.db.driver_choice import choose_driver
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.stdlib import MIN_SQLITE_VERSION, StdlibConnection, is_libsql
 
@@ -14,7 +14,7 @@ def connect(path: Path | str) -> Connection:
     """Open a database with sqlite3 if it is linked to libSQL, or else with the libsql package if
     that is installed.
     """
-    if is_libsql() or find_spec("libsql") is None:
+    if choose_driver(is_linked_to_libsql=is_libsql()) != "libsql":
         return StdlibConnection(path)
     from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 

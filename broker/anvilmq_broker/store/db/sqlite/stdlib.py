@@ -9,6 +9,7 @@ from functools import cache
 from typing import Final
 
 from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.store.db.driver_choice import LIBSQL_PROBE
 from anvilmq_broker.store.db.protocol import Row, Scalar
 from anvilmq_broker.store.db.sqlite.connection import Connection, translate
 
@@ -25,7 +26,7 @@ def is_libsql() -> bool:
     """
     with closing(sqlite3.connect(":memory:")) as connection:
         try:
-            connection.execute("CREATE TABLE probe (value) RANDOM ROWID")
+            connection.execute(LIBSQL_PROBE)
         except sqlite3.OperationalError:
             return False
     return True
