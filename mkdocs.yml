@@ -20,6 +20,7 @@ plugins:
 nav:
   - index.md
   - explanation/concepts.md
+  - explanation/comparison.md
   - Tutorials:
       - tutorial/kubernetes.md
       - tutorial/pipeline.md
@@ -62,6 +63,7 @@ nav:
       - explanation/operator.md
   - Operations:
       - howto/production.md
+      - howto/run-without-kubernetes.md
       - howto/upgrade.md
       - howto/run-the-broker.md
       - howto/secure-the-broker.md

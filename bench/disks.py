@@ -45,7 +45,7 @@ _ROWS = (
     ("The same with `prefetch: 32`", "prefetch", "rate"),
 )
 """The title, workload and measurement of each published row."""
-HEADLINES = ("bulk", "single", "flows", "sequential")
+HEADLINES = ("bulk", "single", "flows", "web", "sequential")
 _README_INTRODUCTION = (
     "AnvilMQ flushes every commit to disk. These figures are for version {anvilmq} with the container image's database library on a local disk, with\n"
     "servers and clients sharing {cores} cores ({processor}). The ratios are to BullMQ, with each of two settings for Redis."
@@ -90,7 +90,7 @@ def _readme(results: _Results, facts: dict[str, str]) -> Iterator[str]:
     headings = (f"Times BullMQ's rate (Redis flushes every {when})" for when in ("write", "second"))
     yield from (f"| Workload | AnvilMQ | {' | '.join(headings)} |", "|---|--:|--:|--:|")
     for title, name, key in _ROWS:
-        if name in HEADLINES:
+        if name in HEADLINES and key == "rate":
             ours, *others = results[name, False].cases
             ratios = (f"{statistics.median(ours.ratios(other, key)):.1f}" for other in others)
             yield f"| {title} | {_median(ours, key)} | {' | '.join(ratios)} |"

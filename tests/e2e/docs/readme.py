@@ -1,4 +1,6 @@
-"""The README's manifests and outputs, and the request that starts its pipeline."""
+"""The README's schedule and the pipeline guide's `count.yaml`, with their outputs and the request
+that starts the pipeline.
+"""
 
 import json
 
@@ -6,19 +8,23 @@ import yaml
 
 from tests.e2e.docs import snippets
 
-_BLOCKS = snippets.read("README.md")
+_BLOCKS = [
+    *snippets.read("README.md"),
+    *snippets.read("docs/howto/pipelines.md", "## Pass files between steps", "## Clean up"),
+]
+SCHEDULE, PIPELINE = (block.text for block in _BLOCKS if block.language == "yaml")
 
 
 def scheduler():
-    return _manifest("JobScheduler")
+    return yaml.safe_load(SCHEDULE)
 
 
 def template():
-    return _manifest("FlowTemplate")
+    return yaml.safe_load(PIPELINE)
 
 
 def output_of(command):
-    """Return what the README shows for a command that needs a cluster or a container engine."""
+    """Return the documented output of a command that needs a cluster or a container engine."""
     (block,) = (block for block in _BLOCKS if block.text.startswith(f"$ {command}\n"))
     return snippets.commands(block)[0].output
 
@@ -39,8 +45,3 @@ def start_run(directory, url, token):
     with snippets.Shell(directory, {"TOKEN": token}) as shell:
         shell.type(snippets.Command(f"{line} | tee run.json", '{"id":"…","existing":false}'))
     return json.loads((directory / "run.json").read_text())["id"]
-
-
-def _manifest(kind):
-    (text,) = (block.text for block in _BLOCKS if f"kind: {kind}" in block.text)
-    return yaml.safe_load(text)

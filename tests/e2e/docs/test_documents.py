@@ -41,7 +41,8 @@ def test_first_manifest_is_the_example_that_runs_on_kind(page):
         if "```console" in (text := path.read_text(encoding="utf-8"))
         and "$ node " not in text
         and "$ go " not in text
-        and path.name != "http.md"  # This guide starts its own broker, as the tutorials do.
+        # These guides start their own brokers.
+        and path.name not in ("http.md", "run-without-kubernetes.md")
     ],
 )
 def test_each_guide_works_as_written(tmp_path, page):
@@ -60,6 +61,10 @@ def test_documented_tokens_file_grants_only_its_scopes(tmp_path: Path) -> None:
     ) as shell:
         shell.type(Command("anvilmq job list", "…"))
         shell.type(Command("! anvilmq add orders pack -d '{}'", "…"))
+        shell.type(Command("anvilmq add mail-orders confirm", "…"))
+        as_person = "ANVILMQ_TOKEN=example-plain-text-token-for-a-person anvilmq"
+        for arguments in ("queue list", "add orders pack", "queue pause orders"):
+            shell.type(Command(f"{as_person} {arguments}", "…"))
         shell.type(Command("! ANVILMQ_TOKEN=wrong anvilmq job list", "…"))
 
 

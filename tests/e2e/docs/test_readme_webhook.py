@@ -1,4 +1,4 @@
-"""The HTTP guide's curl command starts the README's pipeline. tests/e2e/release also runs the
+"""The HTTP guide's curl command starts the pipeline `count.yaml`. tests/e2e/release also runs the
 pods.
 """
 

@@ -23,10 +23,8 @@ SLEEPER = "trap exit TERM; echo started; sleep 600 & wait"
 
 
 def test_readme_manifests_run_unchanged(laptop):
-    for name, block in zip(
-        "ab", (one for one in snippets.read("README.md") if one.language == "yaml"), strict=True
-    ):
-        (laptop.directory / f"{name}.yaml").write_text(block.text)
+    (laptop.directory / "a.yaml").write_text(readme.SCHEDULE)
+    (laptop.directory / "b.yaml").write_text(readme.PIPELINE)
     schedule, pipeline = laptop.start("try", "a.yaml"), laptop.start("try", "b.yaml")
     assert schedule.wait() == 0, schedule.err
     assert "hello | Hello from AnvilMQ" in schedule.err

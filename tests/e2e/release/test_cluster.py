@@ -110,7 +110,7 @@ def assert_minimal_worker_runs(engine, kubectl, base, directory):
 
 
 def start_run(kubectl, directory):
-    """Start the README's pipeline with curl, once the dashboard's pod has connected to the
+    """Start the pipeline `count.yaml` with curl, once the dashboard's pod has connected to the
     broker.
     """
     token = base64.b64decode(kubectl.get(ADMIN)["data"]["token"]).decode()

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from tests.e2e.docs import snippets
+from tests.e2e.docs import readme, snippets
 from tests.e2e.docs.snippets import Command, Shell
 from tests.support.broker_process import free_ports
 from tools import release
@@ -82,6 +82,7 @@ def test_readme_example_runs(python, source, tmp_path):
             Command("anvilmq job list --state=completed --output=json", "…JOB_STATE_COMPLETED…")
         )
         shell.type(Command("anvilmq try hello.yaml --stub hello=1 --quiet", "1"))
+        (tmp_path / "count.yaml").write_text(readme.PIPELINE)
         shell.type(
             Command(
                 """anvilmq try count.yaml --stub 'write={"rows": 1}' --stub check=2 --quiet""",

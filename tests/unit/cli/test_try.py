@@ -5,7 +5,7 @@ import json
 import pytest
 import yaml
 
-from tests.e2e.docs import snippets
+from tests.e2e.docs import readme, snippets
 from tests.support.manifests import container, env, resource, secret, step, template, write
 from tests.unit.cli.local.trying import PASSWORD
 
@@ -17,9 +17,7 @@ ALL = ("--stub", "*=null")
 
 
 def test_readme_manifests_run_with_stubs_and_without_an_engine(run):
-    schedule, pipeline = (
-        block.text for block in snippets.read("README.md") if block.language == "yaml"
-    )
+    schedule, pipeline = readme.SCHEDULE, readme.PIPELINE
     assert run(schedule, "--stub", 'hello="done"')[:2] == (0, '"done"\n')
     assert run(pipeline, *ALL, "--stub", 'write={"rows": 3}')[:2] == (0, '{"check":null}\n')
 

@@ -3,7 +3,7 @@ substitutes.
 """
 
 from anvilmq_manifests import parsing
-from tests.e2e.docs import snippets
+from tests.e2e.docs import readme, snippets
 from tests.support.manifests import BUSYBOX, container, resource, secret
 from tools.cluster import commands, settings
 
@@ -73,6 +73,7 @@ def plain_texts():
     texts = [path.read_text() for path in files]
     for page in [root / "README.md", *sorted(root.glob("docs/tutorial/*.md"))]:
         texts += [block.text for block in snippets.read(str(page)) if block.language == "yaml"]
+    texts.append(readme.PIPELINE)
     return [text for text in texts if "kind: FlowTemplate" in text or _has_runnable_schedule(text)]
 
 
