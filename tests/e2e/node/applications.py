@@ -79,7 +79,7 @@ def migrate(directory, application, *packages, manager="npm", workspace=False):
     shell(original, manager, f"{program} install")
 
     copy_packages(original / "vendor")
-    for block in snippets.read("docs/howto/node.md", "## Install", "## Connect"):
+    for block in snippets.read("docs/howto/node.md", "Commit `vendor`.", "## Connect"):
         if block.language == "yaml":
             pnpm_settings.write_text(members + block.text + "  '@nestjs/core': false\n")
         elif " install" not in block.text or f"\n{program} install" in f"\n{block.text}":

@@ -1,10 +1,12 @@
 """The packed client works outside the checkout, and so do the examples in the manual."""
 
 import json
+import shutil
 
 import pytest
 
-from tests.e2e.node import projects
+from tests.e2e.docs import snippets
+from tests.e2e.node import applications, projects
 from tests.e2e.node.commands import CLIENT, run
 
 TYPED_PROGRAM = """
@@ -33,6 +35,25 @@ def test_import_require_and_types(project, broker_url):
 @pytest.mark.parametrize("page", ["node", "migrate-from-bullmq", "migrate-from-groupmq"])
 def test_guide_works_as_written(project, broker_url, page):
     projects.follow_guide(project, f"docs/howto/{page}.md", ANVILMQ_URL=broker_url)
+
+
+@pytest.mark.timeout(900)
+def test_guide_installs_the_three_packages_from_a_fresh_clone(tmp_path, broker_url):
+    clone, project = tmp_path / "clone", tmp_path / "shop"
+    for name in run("git", "ls-files", "clients/node", "proto", cwd=snippets.ROOT).splitlines():
+        (clone / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(snippets.ROOT / name, clone / name)
+    pack, client, bullmq, *_ = snippets.read("docs/howto/node.md", "## Install")
+    applications.shell(clone, "npm", pack.text.replace("~/shop", str(project)))
+
+    (project / "package.json").write_text("{}")
+    groupmq = bullmq.text.replace("bullmq", "groupmq").replace("6.9.0", "1.1.0")
+    applications.shell(project, "npm", f"{client.text}{bullmq.text}{groupmq}npm install")
+    program = 'console.log(["@anvilmq/client", "bullmq", "groupmq"].map((name) => typeof require(name).Queue).join())'
+    assert run("node", "-e", program, cwd=project) == "function,function,function\n"
+    hello = snippets.read("docs/howto/node.md")[0]
+    (project / hello.title).write_text(hello.text)
+    assert run("node", hello.title, cwd=project, ANVILMQ_URL=broker_url) == "Hello, world!\n"
 
 
 def test_copy_command_is_installed(project):
