@@ -65,8 +65,9 @@ TABLE
 
 The broker defaults file accepts these fields of a Broker's spec: `image`, `imagePullPolicy`, `imagePullSecrets`,
 `storage.{size,storageClassName,accessMode}`, `resources`, `podTemplate`, `commonLabels`, `tls`, `networkPolicy`,
-`serviceAccount` and `backup.{s3,schedule,keep}`. A Broker's own values take precedence. `resources` and `backup` are
-replaced entirely, and the other objects are merged field by field. The operator appends `/NAMESPACE` to the default
+`serviceAccount` and `backup.{s3,schedule,keep,restoreFrom,restoreHold}`. A Broker's own values take precedence.
+`resources` is replaced entirely, and the other objects are merged field by field. A Broker with its own backup location
+inherits only `schedule` and `keep`, and only if it sets no schedule. The operator appends `/NAMESPACE` to the default
 `backup.s3.url`, and ignores the default `backup` on PostgreSQL.
 """
 METRICS_HEAD: Final = """\

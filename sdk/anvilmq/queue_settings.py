@@ -82,6 +82,11 @@ def to_message(settings: Mapping[str, Any]) -> pb.QueueConfig:
     """Convert settings to protobuf. Raises TypeError or ValueError if one is invalid."""
     config = pb.QueueConfig()
     for name, value in settings.items():
+        if name not in _CONVERTERS and options.is_queue_default(name):
+            raise TypeError(
+                f"{name!r} is a job option. To set it for the queue's jobs, "
+                f"pass defaults={{{name!r}: {value!r}}}."
+            )
         if name not in _CONVERTERS:
             raise TypeError(
                 f"unknown queue setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}."

@@ -162,7 +162,7 @@ class Listing[M: "Message"]:
         output_format = self._printer.format
         ending = {**self._related, "nextPageToken": next_page_token}
         if output_format not in {Format.JSON, Format.YAML}:
-            if output_format.is_table and not self._has_started:
+            if output_format.is_table and not self._has_started and not self._related:
                 self._terminal.note("no results")
             if next_page_token:
                 self._terminal.note(

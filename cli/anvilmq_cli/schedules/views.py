@@ -133,7 +133,7 @@ def details(
         ("Repair", repairing.describe(health.repair, schedule.time_zone)),
         ("Overdue from", time_text.relative(health.overdue_at_ms, now_ms)),
         (
-            "Runs",
+            "Scheduled runs",
             f"{scheduler.run_count} of {schedule.limit}"
             if schedule.limit
             else str(scheduler.run_count),

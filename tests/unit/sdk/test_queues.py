@@ -39,6 +39,7 @@ async def test_settings_round_trip_and_can_be_cleared(harness):
     ("settings", "error", "message"),
     [
         ({"concurrency": 1}, TypeError, "max_active"),
+        ({"retain_completed": "7d"}, TypeError, "pass defaults={'retain_completed': '7d'}"),
         ({"rate_limit": "10"}, ValueError, "rate_limit: .*10/s"),
         ({"rate_limit": "0/s"}, ValueError, "rate_limit"),
         ({"defaults": {"priority": 1}}, TypeError, "defaults: .*priority"),

@@ -198,6 +198,16 @@ def test_failed_ticks_can_be_named_among_the_inclusions(shell, broker):
     assert "repairing 1 tick" in shell.run(f"{REPAIR} --include failed,missed").err
 
 
+def test_history_with_only_a_manual_run_is_not_called_empty(shell, broker):
+    define(broker)
+    assert "no results" in shell.run("schedule history digest").err
+    run_id = broker.call("TriggerScheduler", name="digest").job_id
+    broker.fail(broker.claim())
+    notes = shell.run("schedule history digest").err
+    assert f"manual run {run_id}" in notes
+    assert "no results" not in notes
+
+
 @rule("6.18")
 def test_history_and_plans_name_a_manual_run(shell, broker):
     fail_a_tick(broker)

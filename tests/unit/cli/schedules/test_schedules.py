@@ -56,7 +56,7 @@ def test_get_shows_timing_policy_and_owner(shell):
         "Time zone: Europe/Berlin",
         "Jitter: up to 30s",
         "Next: 2030-03-18T01:30:00.000Z (in 7h43m)",
-        "Runs: 0 of 9",
+        "Scheduled runs: 0 of 9",
         "Concurrency: forbid",
         "Catch up: all, at most 5",
         "Deadline: 1h",
