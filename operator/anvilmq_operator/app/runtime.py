@@ -173,7 +173,9 @@ class _Login:
         kopf.on.login(id="login", registry=registry)(self._login)
 
     async def _login(self, **_: Any) -> kopf.AiohttpSession:
-        server, token, tls = await asyncio.to_thread(credentials.for_watches, self._access)
+        current = await asyncio.to_thread(credentials.load, self._access)
+        headers = await current.headers()
+        token = headers.get("Authorization", "")
         before, at = self._last
         # kopf exits if the same token is rejected again, so wait for the kubelet to renew it.
         if token == before and time.monotonic() - at < SAME_TOKEN_S:
@@ -184,7 +186,7 @@ class _Login:
         session = aiohttp.ClientSession(
             # Do not limit the connection pool, because each watch (one per kind and namespace)
             # keeps a connection open.
-            connector=aiohttp.TCPConnector(limit=0, ssl=tls),
-            headers={"Authorization": token} if token else {},
+            connector=aiohttp.TCPConnector(limit=0, ssl=current.tls.context()),
+            headers=headers,
         )
-        return kopf.AiohttpSession(server=server, aiohttp_session=session)
+        return kopf.AiohttpSession(server=current.server, aiohttp_session=session)

@@ -1,71 +1,125 @@
 """Loads the API server's address and credentials from a service account or a kubeconfig."""
 
-from __future__ import annotations
-
+import asyncio
 import contextlib
 import ssl
-from typing import Any
+from pathlib import Path
+from typing import Any, Protocol
 
 import yaml
-from kubernetes.client import ApiClient, Configuration
-from kubernetes.config import ConfigException, load_kube_config
 
 from anvilmq_common.settings import SettingsInvalid
 from anvilmq_operator.settings import Access
 
 
-def api_client(access: Access, connections: int) -> ApiClient:
-    """Create the client for ordinary requests. Raises SettingsInvalid for a bad kubeconfig."""
-    configuration = load(access)
-    # Automatic retries could duplicate a write, and would occupy a request thread for several
-    # timeouts.
-    configuration.retries = 0
-    configuration.connection_pool_maxsize = connections
-    client = ApiClient(configuration)
-    # urllib3 adds the CA file to the context for each connection, so it picks up a rotated CA.
-    client.rest_client.pool_manager.connection_pool_kw.update(
-        ssl_context=_tls_context(configuration), cert_file=None, key_file=None
-    )
-    return client
+class Credentials(Protocol):
+    """The address of the API server, and the credentials that are currently valid for it.
+
+    Attributes:
+        server: URL of the API server.
+        proxy: The kubeconfig's proxy, which takes precedence over the environment's.
+        tls: Provides the TLS context.
+    """
+
+    server: str
+    proxy: str | None
+    tls: TlsFiles
+
+    async def headers(self) -> dict[str, str]:
+        """Return the headers that authenticate the next request."""
 
 
-def for_watches(access: Access) -> tuple[str, str, ssl.SSLContext]:
-    """Return the server URL, the Authorization header and the TLS context."""
-    configuration = load(access)
-    return (
-        configuration.host,
-        configuration.get_api_key_with_prefix("BearerToken") or "",
-        stream_context(configuration),
-    )
-
-
-def stream_context(configuration: Configuration) -> ssl.SSLContext:
-    """Return the TLS context for connections that do not go through the Kubernetes client."""
-    context = _tls_context(configuration)
-    if configuration.ssl_ca_cert:
-        context.load_verify_locations(configuration.ssl_ca_cert)
-    return context
-
-
-def _tls_context(configuration: Configuration) -> ssl.SSLContext:
-    # This verifies the chain and host name. Python's default context also sets
-    # VERIFY_X509_STRICT, which rejects the certificates of older clusters because they have no key
-    # identifiers.
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if not configuration.ssl_ca_cert and configuration.host.startswith("https:"):
-        context.load_default_certs()
-    if configuration.cert_file:
-        context.load_cert_chain(configuration.cert_file, configuration.key_file)
-    return context
-
-
-def load(access: Access) -> Configuration:
+def load(access: Access) -> Credentials:
     """Load the address and credentials. Raises SettingsInvalid if the kubeconfig is unusable."""
-    return _from_kubeconfig(access) if access.kubeconfig else _from_service_account(access)
+    if access.kubeconfig:
+        return _Kubeconfig(access)
+    return _ServiceAccount(access)
 
 
-def _from_kubeconfig(access: Access) -> Configuration:
+class TlsFiles:
+    """Builds a TLS context from files, and rebuilds it when the CA file changes."""
+
+    def __init__(
+        self, ca_file: Path | None, cert_file: str | None = None, key_file: str | None = None
+    ) -> None:
+        self._ca_file = ca_file
+        self._cert_file = cert_file
+        self._key_file = key_file
+        self._context: ssl.SSLContext | None = None
+        self._loaded_ca: bytes | None = None
+
+    def context(self) -> ssl.SSLContext:
+        """Return the current context. Raises OSError if the files have never been usable."""
+        try:
+            ca = self._ca_file.read_bytes() if self._ca_file else None
+            if self._context is None or ca != self._loaded_ca:
+                self._context = self._build()
+                self._loaded_ca = ca
+        except OSError:
+            # A file may be missing or incomplete while it is being replaced.
+            if self._context is None:
+                raise
+        return self._context
+
+    def _build(self) -> ssl.SSLContext:
+        # This verifies the chain and host name. Python's default context also sets
+        # VERIFY_X509_STRICT, which rejects the certificates of older clusters because they have no
+        # key identifiers.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        if self._ca_file:
+            context.load_verify_locations(self._ca_file)
+        else:
+            context.load_default_certs()
+        if self._cert_file:
+            context.load_cert_chain(self._cert_file, self._key_file)
+        return context
+
+
+class _ServiceAccount:
+    def __init__(self, access: Access) -> None:
+        self.server = access.server
+        self.proxy: str | None = None
+        self.tls = TlsFiles(access.ca_file if access.server.startswith("https:") else None)
+        self._token_file = access.token_file
+        self._token = ""
+
+    async def headers(self) -> dict[str, str]:
+        # The kubelet renews the token about hourly. Reading it for every request is cheaper than
+        # handling a 401. The file is in memory, so the read does not block.
+        with contextlib.suppress(OSError):
+            self._token = self._token_file.read_text(encoding="utf-8").strip()
+        return {"Authorization": f"Bearer {self._token}"} if self._token else {}
+
+
+class _Kubeconfig:
+    def __init__(self, access: Access) -> None:
+        self._configuration = _read_kubeconfig(access)
+        self._refreshing = asyncio.Lock()
+        self.server: str = self._configuration.host
+        self.proxy: str | None = self._configuration.proxy
+        ca_file = self._configuration.ssl_ca_cert
+        self.tls = TlsFiles(
+            Path(ca_file) if ca_file else None,
+            self._configuration.cert_file,
+            self._configuration.key_file,
+        )
+
+    async def headers(self) -> dict[str, str]:
+        # If the token has expired, this runs the exec plugin and waits for it. The lock lets
+        # concurrent requests share the new token.
+        async with self._refreshing:
+            authorization = await asyncio.to_thread(
+                self._configuration.get_api_key_with_prefix, "BearerToken"
+            )
+        return {"Authorization": authorization} if authorization else {}
+
+
+def _read_kubeconfig(access: Access) -> Any:
+    # Deferred because the package uses a lot of memory, and a process in a pod does not need it.
+    from kubernetes.client import Configuration
+    from kubernetes.config import ConfigException, load_kube_config
+
     configuration = Configuration()
     load_file: Any = load_kube_config
     try:
@@ -85,21 +139,4 @@ def _from_kubeconfig(access: Access) -> Configuration:
                 "--kubeconfig: remove tls-server-name and insecure-skip-tls-verify, which are not supported"
             ]
         )
-    return configuration
-
-
-def _from_service_account(access: Access) -> Configuration:
-    configuration = Configuration(host=access.server)
-    if access.server.startswith("https:"):
-        configuration.ssl_ca_cert = str(access.ca_file)
-
-    def read_token(into: Configuration) -> None:
-        # The kubelet renews the token about hourly. Reading it for every request is cheaper than
-        # handling a 401.
-        with contextlib.suppress(OSError):
-            into.api_key["BearerToken"] = access.token_file.read_text(encoding="utf-8").strip()
-
-    configuration.api_key = {"BearerToken": ""}
-    configuration.api_key_prefix = {"BearerToken": "Bearer"}
-    configuration.refresh_api_key_hook = read_token  # type: ignore[assignment]
     return configuration

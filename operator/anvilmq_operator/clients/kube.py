@@ -1,8 +1,8 @@
-"""Async wrapper around the blocking Kubernetes client. Objects are plain JSON values.
+"""The Kubernetes client of the operator and the runner. Objects are plain JSON values.
 
-Requests run in a thread pool whose capacity is divided into two parts, called lanes. The broker
-lane is reserved for Brokers and periodic resyncs, so that they never wait behind thousands of other
-resources. The bulk lane serves all other requests.
+The capacity for concurrent requests is divided into two parts, called lanes. The broker lane is
+reserved for Brokers and periodic resyncs, so that they never wait behind thousands of other
+resources. The bulk lane serves all other requests. Streams use neither lane.
 """
 
 from __future__ import annotations
@@ -12,36 +12,32 @@ import contextlib
 import contextvars
 import json
 import re
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any, Final
 
+import aiohttp
 import msgspec
-import urllib3
-from kubernetes.client.exceptions import ApiException
-from kubernetes.dynamic import DynamicClient
 
 from anvilmq_operator import model
-from anvilmq_operator.clients import credentials
+from anvilmq_operator.clients.connection import Connection, Response
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.render.names import MANAGER
 from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
 
-TIMEOUT_S: Final = (5, 20)
-"""Connect and read timeouts."""
 BULK_LANE: Final = 10
 BROKER_LANE: Final = 3
 PAGE: Final = 500
 
+_JSON: Final = "application/json"
+_MERGE_PATCH: Final = "application/merge-patch+json"
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-_STRICT: Final = ("fieldValidation", "Strict")
 _HTTP_METHODS: Final = {
-    "get": "get",
-    "create": "post",
-    "patch": "patch",
-    "server_side_apply": "patch",
-    "delete": "delete",
+    "get": "GET",
+    "create": "POST",
+    "patch": "PATCH",
+    "server_side_apply": "PATCH",
+    "delete": "DELETE",
 }
 _LANE: Final[contextvars.ContextVar[str]] = contextvars.ContextVar("lane", default="bulk")
 _TABLE: Final[Mapping[str, tuple[str, str, str]]] = {
@@ -67,7 +63,7 @@ _TABLE: Final[Mapping[str, tuple[str, str, str]]] = {
 
 @contextlib.contextmanager
 def broker_lane() -> Iterator[None]:
-    """Run this block's API requests on the threads that are reserved for Brokers and resyncs."""
+    """Run this block's API requests in the lane that is reserved for Brokers and resyncs."""
     with _LANE.set("broker"):
         yield
 
@@ -77,11 +73,7 @@ class Kube:
 
     def __init__(self, access: Access, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
-        self._api = credentials.api_client(access, BULK_LANE + BROKER_LANE)
-        # API discovery is unnecessary because the resource paths are fixed.
-        untyped_client: Any = DynamicClient
-        self._client = untyped_client(self._api, discoverer=lambda *_: None)
-        self._executor = ThreadPoolExecutor(BULK_LANE + BROKER_LANE, thread_name_prefix="kube")
+        self._connection = Connection(access)
         self._lanes = {
             "bulk": asyncio.Semaphore(BULK_LANE),
             "broker": asyncio.Semaphore(BROKER_LANE),
@@ -90,7 +82,7 @@ class Kube:
     async def find(self, kind: str, namespace: str, name: str) -> dict[str, Any] | None:
         """Return the object, or None if it does not exist."""
         try:
-            return await self._call("get", api_path(kind, namespace, name))
+            return _decoded(await self._request("get", api_path(kind, namespace, name), {}))
         except KubeError as error:
             if error.is_not_found:
                 return None
@@ -108,23 +100,21 @@ class Kube:
         """Yield all objects of a kind, following pagination. A namespace of None lists the whole
         cluster.
         """
-        continuation = ""
-        headers = {"Accept": _METADATA_ONLY} if metadata_only else {}
+        query = {"limit": str(PAGE)}
+        if field_selector:
+            query["fieldSelector"] = field_selector
+        if label_selector:
+            query["labelSelector"] = label_selector
+        accept = _METADATA_ONLY if metadata_only else _JSON
         while True:
-            page = await self._call(
-                "get",
-                api_path(kind, namespace),
-                limit=PAGE,
-                field_selector=field_selector,
-                label_selector=label_selector,
-                _continue=continuation or None,
-                header_params=dict(headers),
-            )
+            response = await self._request("get", api_path(kind, namespace), query, accept=accept)
+            page = _decoded(response)
             for item in page.get("items") or ():
                 yield item
             continuation = (page.get("metadata") or {}).get("continue", "")
             if not continuation:
                 return
+            query["continue"] = continuation
 
     async def create(
         self,
@@ -141,15 +131,14 @@ class Kube:
         fails if the bytes change. `canonical` sends the object as YAML, so that the server stores
         its own encoding from the start.
         """
-        return await self._call(
+        response = await self._request(
             "create",
             api_path(kind, manifest["metadata"]["namespace"]),
-            body=_as_yaml(manifest) if canonical else manifest,
-            content_type="application/yaml" if canonical else "application/json",
-            field_manager=MANAGER,
-            dry_run="All" if dry_run else None,
-            query_params=[_STRICT],
+            _strict_write(dry_run),
+            body=_as_yaml(manifest) if canonical else json.dumps(manifest),
+            content_type="application/yaml" if canonical else _JSON,
         )
+        return _decoded(response)
 
     async def apply(self, manifest: Mapping[str, Any], *, dry_run: bool = False) -> dict[str, Any]:
         """Apply the manifest server-side, or only validate it. This takes ownership of any
@@ -157,9 +146,7 @@ class Kube:
         """
         meta = manifest["metadata"]
         path = api_path(manifest["kind"], meta["namespace"], meta["name"])
-        return await self._apply(
-            path, manifest, dry_run="All" if dry_run else None, query_params=[_STRICT]
-        )
+        return await self._apply(path, manifest, _strict_write(dry_run))
 
     async def apply_status(
         self, resource: model.Resource, status: Mapping[str, Any]
@@ -172,32 +159,34 @@ class Kube:
             "metadata": {"name": key.name, "namespace": key.namespace, "uid": resource.uid},
             "status": dict(status),
         }
-        return await self._apply(_status_path(key), body)
+        return await self._apply(_status_path(key), body, {"fieldManager": MANAGER})
 
     async def save_notice(self, key: model.Key, uid: str, notice: Mapping[str, Any]) -> None:
         """Write `status.notice`. It has its own field manager, so `apply_status` skips it."""
-        await self._call(
+        patch = {
+            "metadata": {"uid": uid},
+            "status": {"notice": {name: one or None for name, one in notice.items()}},
+        }
+        await self._request(
             "patch",
             _status_path(key),
-            body={
-                "metadata": {"uid": uid},
-                "status": {"notice": {name: one or None for name, one in notice.items()}},
-            },
-            content_type="application/merge-patch+json",
-            field_manager=f"{MANAGER}-notices",
+            {"fieldManager": f"{MANAGER}-notices"},
+            body=json.dumps(patch),
+            content_type=_MERGE_PATCH,
         )
 
     async def patch(
         self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]
     ) -> dict[str, Any]:
         """Apply a merge patch. Fails with a conflict if it contains an outdated resourceVersion."""
-        return await self._call(
+        response = await self._request(
             "patch",
             api_path(kind, namespace, name),
-            body=patch,
-            content_type="application/merge-patch+json",
-            field_manager=MANAGER,
+            {"fieldManager": MANAGER},
+            body=json.dumps(patch),
+            content_type=_MERGE_PATCH,
         )
+        return _decoded(response)
 
     async def delete(
         self, kind: str, namespace: str, name: str, uid: str, *, cascade: str = ""
@@ -213,7 +202,9 @@ class Kube:
         if cascade:
             body["propagationPolicy"] = cascade
         try:
-            await self._call("delete", api_path(kind, namespace, name), body=body)
+            await self._request(
+                "delete", api_path(kind, namespace, name), {}, body=json.dumps(body)
+            )
         except KubeError as error:
             if not (error.is_not_found or error.is_conflict):
                 raise
@@ -221,15 +212,20 @@ class Kube:
     async def log_tail(self, namespace: str, pod: str, container: str) -> str:
         """Return the last few lines of a container's log."""
         path = f"{api_path('Pod', namespace, pod)}/log"
-        query = [("container", container), ("tailLines", 5), ("limitBytes", 16_384)]
-        return await self._request(
-            "get", path, lambda data: data.decode(errors="replace"), query_params=query
-        )
+        query = {"container": container, "tailLines": "5", "limitBytes": "16384"}
+        log = await self._request("get", path, query)
+        return log.decode(errors="replace")
+
+    def stream(
+        self, path: str, query: Mapping[str, str], accept: str, idle_timeout_s: float
+    ) -> contextlib.AbstractAsyncContextManager[aiohttp.StreamReader]:
+        """Open a watch or a log. Raises aiohttp.ClientError or TimeoutError, and not KubeError."""
+        return self._connection.stream(path, query, accept, idle_timeout_s)
 
     async def served_kinds(self) -> set[str]:
         """Return the AnvilMQ kinds whose CRDs are installed."""
         try:
-            response = await self._call("get", f"/apis/{model.API_VERSION}")
+            response = _decoded(await self._request("get", f"/apis/{model.API_VERSION}", {}))
         except KubeError as error:
             if error.is_not_found:
                 return set()
@@ -237,51 +233,44 @@ class Kube:
         return {item["kind"] for item in response.get("resources") or ()}
 
     async def close(self) -> None:
-        """Release the threads and connections."""
-        self._executor.shutdown(wait=False, cancel_futures=True)
-        self._api.rest_client.pool_manager.clear()
+        """Close the connections."""
+        await self._connection.close()
 
     async def _apply(
-        self, path: str, manifest: Mapping[str, Any], **arguments: Any
+        self, path: str, manifest: Mapping[str, Any], query: Mapping[str, str]
     ) -> dict[str, Any]:
-        return await self._call(
+        response = await self._request(
             "server_side_apply",
             path,
+            {**query, "force": "true"},
             body=_as_yaml(manifest),
-            # Without the charset, version 36 of the client would encode the text again, as a JSON
-            # string.
-            content_type="application/apply-patch+yaml; charset=utf-8",
-            field_manager=MANAGER,
-            force_conflicts="true",
-            **arguments,
+            content_type="application/apply-patch+yaml",
         )
+        return _decoded(response)
 
-    async def _call(self, verb: str, path: str, **arguments: Any) -> dict[str, Any]:
-        return await self._request(verb, path, _decoded, **arguments)
-
-    async def _request[T](
-        self, verb: str, path: str, decode: Callable[[bytes], T], **arguments: Any
-    ) -> T:
-        def blocking() -> T:
-            response = self._client.request(
-                _HTTP_METHODS[verb], path, _request_timeout=TIMEOUT_S, serialize=False, **arguments
-            )
-            # Reading the whole body returns the connection to the pool for reuse.
-            return decode(response.data)
-
+    async def _request(
+        self,
+        verb: str,
+        path: str,
+        query: Mapping[str, str],
+        *,
+        body: str | None = None,
+        content_type: str = _JSON,
+        accept: str = _JSON,
+    ) -> bytes:
+        """Send a request in the current lane, and return the body of a successful response."""
+        method = _HTTP_METHODS[verb]
+        headers = {"Accept": accept, "Content-Type": content_type}
         async with self._lanes[_LANE.get()]:
             try:
-                response = await asyncio.get_running_loop().run_in_executor(
-                    self._executor, blocking
-                )
-            except ApiException as error:
-                self._telemetry.api_requests.labels(verb, str(error.status or 0)).inc()
-                raise _failure(error) from None
-            except (urllib3.exceptions.HTTPError, OSError) as error:
-                self._telemetry.api_requests.labels(verb, "0").inc()
-                raise KubeError(0, type(error).__name__, str(error)) from None
+                response = await self._connection.request(method, path, query, headers, body)
+                if not 200 <= response.status < 300:
+                    raise _failure(response)
+            except KubeError as error:
+                self._telemetry.api_requests.labels(verb, str(error.code)).inc()
+                raise
         self._telemetry.api_requests.labels(verb, "200").inc()
-        return response
+        return response.body
 
 
 def api_path(kind: str, namespace: str | None, name: str = "") -> str:
@@ -294,6 +283,14 @@ def api_path(kind: str, namespace: str | None, name: str = "") -> str:
 
 def _status_path(key: model.Key) -> str:
     return f"{api_path(key.kind, key.namespace, key.name)}/status"
+
+
+def _strict_write(dry_run: bool) -> dict[str, str]:
+    """Return the query of a write that fails on unknown fields."""
+    query = {"fieldManager": MANAGER, "fieldValidation": "Strict"}
+    if dry_run:
+        query["dryRun"] = "All"
+    return query
 
 
 def _as_yaml(manifest: Mapping[str, Any]) -> str:
@@ -317,16 +314,16 @@ def _decoded(data: bytes) -> dict[str, Any]:
     return response if isinstance(response, dict) else {}
 
 
-def _failure(error: ApiException) -> KubeError:
+def _failure(response: Response) -> KubeError:
     try:
-        status = json.loads(error.body or "{}")
+        status = json.loads(response.body or b"{}")
     except ValueError:
         status = {}
     status = status if isinstance(status, dict) else {}
     causes = (status.get("details") or {}).get("causes") or ()
     return KubeError(
-        error.status or 0,
-        status.get("reason") or error.reason or "",
-        status.get("message") or str(error.body or ""),
+        response.status,
+        status.get("reason") or response.reason,
+        status.get("message") or response.body.decode(errors="replace"),
         [str(item.get("reason", "")) for item in causes],
     )

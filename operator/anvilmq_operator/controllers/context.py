@@ -203,7 +203,7 @@ class Context:
             # The default makes a namespace's first lookup due at once.
             checked_ms = self._checked_ms.get(namespace, -BROKER_LOOKUP_INTERVAL_MS)
             if now - checked_ms >= BROKER_LOOKUP_INTERVAL_MS:
-                with kube.broker_lane():  # Use the API threads that are reserved for Brokers.
+                with kube.broker_lane():
                     resource = await observe.resource(self.kube, model.broker_key(namespace))
                 self._checked_ms[namespace] = now
                 if resource is None:

@@ -71,7 +71,7 @@ class Workqueue:
             if waiting.when() <= due:
                 return
             waiting.cancel()
-        # Do not inherit the caller's context variables. They may select the API threads that are
+        # Do not inherit the caller's context variables. They may select the API lane that is
         # reserved for Brokers, and those set by kopf keep a whole Kubernetes object in memory.
         self._waiting[key] = loop.call_at(due, self._due, key, context=contextvars.Context())
 

@@ -8,12 +8,11 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from typing import Any, Final
 
-import aiohttp
 import structlog
 
 from anvilmq import errors
 from anvilmq_operator import model
-from anvilmq_operator.clients import credentials, observe
+from anvilmq_operator.clients import observe
 from anvilmq_operator.clients.kube import BULK_LANE, Kube, api_path
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
@@ -22,7 +21,6 @@ from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner.deletions import Deletions
 from anvilmq_operator.runner.shared_reads import SharedReads
 from anvilmq_operator.runner.time_limits import give_up_after
-from anvilmq_operator.settings import Access
 from anvilmq_pods import attempt
 from anvilmq_pods.handlers import MANAGED_POOL, POOL_LABEL, HandlerOwner, Pool
 
@@ -33,6 +31,8 @@ next reads too.
 """
 _JOBS_PER_LOAD_STEP: Final = 120
 _WATCH_S: Final = 300
+_STREAM_IDLE_S: Final = _WATCH_S + 10
+"""Detects a connection that has silently died."""
 _MAX_WARNING_AGE_S: Final = 60.0
 _START_WARNINGS: Final = (
     "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
@@ -48,9 +48,6 @@ _log = structlog.get_logger("anvilmq.runner")
 class Cluster:
     """The Kubernetes client and the state that all of a runner's attempts share.
 
-    Ordinary requests go through `kube`. Watches and logs use aiohttp, because `kube` would need a
-    thread per stream.
-
     Attributes:
         cleanup_turns: Limits clean-up to as many pending requests as one queue has, so that neither
             starves the other.
@@ -65,14 +62,13 @@ class Cluster:
             behind all of them.
     """
 
-    def __init__(self, pool: Pool, access: Access, kube: Kube, clock: Clock) -> None:
+    def __init__(self, pool: Pool, kube: Kube, clock: Clock) -> None:
         self.clock = clock
         self.pool = pool
         self.kube = kube
         # The runner of the pool that the operator creates (MANAGED_POOL) can take over other pools'
         # queues. So it selects every Job that has the pool label, whichever pool the label names.
         self.own_selector = POOL_LABEL if pool.name == MANAGED_POOL else f"{POOL_LABEL}={pool.name}"
-        self._configuration = credentials.load(access)
         self.handlers: dict[tuple[str, str], dict[str, Any]] = {}
         self.turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(BULK_LANE)
@@ -83,13 +79,6 @@ class Cluster:
         self.shared = SharedReads(clock)
         self._uids_with_warnings: set[str] = set()
         self._warnings_due_at = 0.0
-        self._session = aiohttp.ClientSession(
-            self._configuration.host,
-            connector=aiohttp.TCPConnector(
-                limit=0, ssl=credentials.stream_context(self._configuration)
-            ),
-            read_bufsize=1 << 15,
-        )
 
     @property
     def load_factor(self) -> int:
@@ -135,7 +124,6 @@ class Cluster:
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._session.close()
         await self.kube.close()
 
     async def find_shared(
@@ -301,7 +289,7 @@ class Cluster:
     ) -> contextlib.AbstractAsyncContextManager[Any]:
         """Open a container's log. Raises aiohttp.ClientError or TimeoutError."""
         pod_path = api_path("Pod", self.pool.namespace, pod)
-        return self._stream(f"{pod_path}/log", query, "*/*")
+        return self.kube.stream(f"{pod_path}/log", query, "*/*", _STREAM_IDLE_S)
 
     def watch(
         self, kind: str, selectors: Mapping[str, str]
@@ -318,25 +306,7 @@ class Cluster:
             "timeoutSeconds": str(_WATCH_S),
             **selectors,
         }
-        return self._stream(api_path(kind, self.pool.namespace), query, accept)
-
-    @contextlib.asynccontextmanager
-    async def _stream(
-        self, path: str, query: Mapping[str, str], accept: str
-    ) -> AsyncIterator[aiohttp.StreamReader]:
-        token = self._configuration.get_api_key_with_prefix("BearerToken")
-        headers = {
-            "Accept": accept,
-            "Accept-Encoding": "identity",
-            **({"Authorization": token} if token else {}),
-        }
-        # The read timeout detects a connection that has silently died.
-        timeout = aiohttp.ClientTimeout(sock_connect=10, sock_read=_WATCH_S + 10)
-        async with self._session.get(
-            path, params=query, headers=headers, timeout=timeout
-        ) as response:
-            response.raise_for_status()
-            yield response.content
+        return self.kube.stream(api_path(kind, self.pool.namespace), query, accept, _STREAM_IDLE_S)
 
 
 def _summary(job: Live) -> dict[str, Any]:

@@ -29,7 +29,7 @@ from anvilmq_pods.handlers import MANAGED_POOL, Handler, Pool
 @contextlib.asynccontextmanager
 async def started(pool: Pool, access: Access, app: Anvil, clock: Clock) -> AsyncIterator[PodRunner]:
     """Provide a PodRunner, and run its watches and sweeps. The block raises if one of them ends."""
-    cluster = Cluster(pool, access, Kube(access, Telemetry()), clock)
+    cluster = Cluster(pool, Kube(access, Telemetry()), clock)
     failures = Failures(cluster)
     cleaner = Cleaner(cluster, app, failures)
     watches = Watches(cluster, failures)

@@ -282,7 +282,7 @@ async def running(
     directory: Path, *, namespaces: tuple[str, ...] = (), over_http: bool = False, **defaults: Any
 ) -> AsyncIterator[OperatorHarness]:
     """Start an operator, a broker and a fake API server. Only with `over_http` do requests use a
-    socket and threads.
+    socket.
     """
     (directory / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
@@ -305,9 +305,6 @@ async def running(
         finally:
             await ctx.queue.stop()
             await kube.close()
-            # Python aborts if the recursion limit is restored while a thread is still decoding a
-            # deep object.
-            await asyncio.to_thread(kube._executor.shutdown)
 
 
 @asynccontextmanager

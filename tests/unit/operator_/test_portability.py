@@ -52,7 +52,7 @@ async def test_both_clients_verify_certificates_without_strict_mode(tmp_path, fa
             assert (await session.head(access.server)).ok
         for context in (
             session.connector._ssl,
-            kube._api.rest_client.pool_manager.connection_pool_kw["ssl_context"],
+            kube._connection._tls(),
         ):
             assert not context.verify_flags & ssl.VERIFY_X509_STRICT
         await kube.close()

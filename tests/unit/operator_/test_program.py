@@ -195,8 +195,6 @@ async def test_crashed_background_task_stops_the_operator(tmp_path: Path) -> Non
 
 async def test_requests_carry_the_current_service_account_token(tmp_path):
     async with running(tmp_path, over_http=True) as harness:
-        # kubernetes 35 and older look up the token under a different key, and silently omit the
-        # header.
         await harness.ctx.kube.find("Namespace", "", "shop")
         harness.ctx.settings.access.token_file.write_text("renewed-token\n")
         await harness.ctx.kube.create(

@@ -16,7 +16,7 @@ from anvilmq_common.install import install_command
     [
         ("anvilmq_broker.app.main", [], "structlog", "broker"),
         ("anvilmq_broker.app.main", ["migrate"], "structlog", "postgres"),
-        ("anvilmq_operator.main", [], "urllib3", "operator"),
+        ("anvilmq_operator.main", [], "aiohttp", "operator"),
     ],
 )
 def test_a_command_without_its_extra_names_it(

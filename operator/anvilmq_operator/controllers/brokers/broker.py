@@ -27,7 +27,7 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
     When the operator's default image changes, Brokers are upgraded a few at a time. If this Broker
     cannot be reconciled, `set_blocked` lets the other Brokers be upgraded without waiting for it.
     """
-    # Use the API threads that are reserved for Brokers, which other kinds cannot fill.
+    # Use the lane of API requests that is reserved for Brokers, which other kinds cannot fill.
     with kube.broker_lane():
         resource = await observe.resource(ctx.kube, key)
         if resource is None:
