@@ -165,117 +165,7 @@ spec:
                       - rule: '!(has(self.data) && has(self.dataJSON))'
                         message: data and dataJSON are mutually exclusive; leave one out
                       properties:
-                        queue:
-                          type: string
-                          description: Queue to add the job to. The queue is created automatically.
-                          maxLength: 128
-                          pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
-                        name:
-                          type: string
-                          description: Job name. Workers use it to select the handler.
-                          minLength: 1
-                          maxLength: 128
-                          pattern: ^[^\x00-\x1f\x7f]+$
-                        data:
-                          type: object
-                          description: >-
-                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys.
-                            Client-side apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such
-                            values.
-                          maxProperties: 4096
-                          x-kubernetes-preserve-unknown-fields: true
-                        dataJSON:
-                          type: string
-                          description: >-
-                            Payload passed to the handler, as a string containing any JSON value. It is sent unchanged.
-                          minLength: 1
-                          maxLength: 1048576
-                        headers:
-                          type: object
-                          description: >-
-                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total
-                            size is limited to 8 KiB.
-                          maxProperties: 32
-                          additionalProperties:
-                            type: string
-                            description: Value of the header.
-                            maxLength: 8192
-                        labels:
-                          type: object
-                          description: >-
-                            Labels used to find and count jobs in the broker. These are not Kubernetes labels.
-                          maxProperties: 32
-                          additionalProperties:
-                            type: string
-                            description: Value of the label.
-                            maxLength: 128
-                        priority:
-                          type: integer
-                          format: int32
-                          description: >-
-                            Priority of the job. Lower values run first. It does not reorder jobs that have the same
-                            groupId. Defaults to 0.
-                          minimum: 0
-                          maximum: 2097151
-                        delaySeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Number of seconds to wait before the job can start. The delay begins when the job is created
-                            or, if it has children, when they finish. Defaults to no delay.
-                          minimum: 0
-                          maximum: 315360000
-                        maxAttempts:
-                          type: integer
-                          format: int32
-                          description: >-
-                            Maximum number of attempts, including the first. Defaults to the handler's setting, or
-                            else to the queue's.
-                          minimum: 1
-                          maximum: 1000
-                        backoff:
-                          description: Delay before a failed job is retried. Defaults to the queue's setting.
-                          $include: backoff
-                        leaseSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew
-                            leases automatically. If the lease expires, the job is requeued, up to maxStalled times.
-                            Defaults to the queue's setting.
-                          minimum: 1
-                          maximum: 3600
-                        attemptTimeoutSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Maximum duration of one attempt, in seconds. Defaults to the handler's setting, or
-                            else to the queue's.
-                          minimum: 1
-                          maximum: 315360000
-                        expiresAfterSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Cancels the job if it has not started within this many seconds. If unset, the job does not
-                            expire.
-                          minimum: 1
-                          maximum: 315360000
-                        maxStalled:
-                          type: integer
-                          format: int32
-                          description: >-
-                            Maximum number of times that the job is requeued because its lease expired, such as after a
-                            worker crash. The job fails if its lease expires again. Defaults to the queue's setting.
-                          minimum: 0
-                          maximum: 100
-                        groupId:
-                          type: string
-                          description: >-
-                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID
-                            start in order and, by default, run one at a time.
-                          minLength: 1
-                          maxLength: 255
+                        $include: job-options
                         customId:
                           type: string
                           description: >-
@@ -283,14 +173,6 @@ spec:
                             has another job with the same ID, in any state.
                           minLength: 1
                           maxLength: 255
-                        ttlSecondsAfterFinished:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to
-                            delete it immediately. Defaults to the queue's retention settings.
-                          minimum: 0
-                          maximum: 315360000
                     onFailure:
                       type: string
                       description: >-
@@ -467,142 +349,11 @@ spec:
                         job of a node. Its data can also use $(steps.NAME.result), $(steps.NAME.result.FIELD) and, with
                         forEach, $(item) and $(item.FIELD). Referring to a step makes this one depend on it.
                       x-kubernetes-validations:
-                      - rule: '[has(self.queue), has(self.pod), has(self.http)].exists_one(x, x) && has(self.queue) == has(self.name)'
-                        message: set exactly one of pod, http, and queue with name
-                      - rule: has(self.pod) || !has(self.resultFrom)
-                        message: resultFrom needs a pod
-                      - rule: has(self.pod) || !has(self.memoryGrowth)
-                        message: memoryGrowth needs a pod
+                      $include: job-rules
                       - rule: has(self.pod) || !has(self.workspace)
                         message: workspace needs a pod
-                      - rule: >-
-                          has(self.pod) || !(has(self.permanentExitCodes) || has(self.startTimeoutSeconds) || has(self.podHistory) ||
-                          has(self.activeDeadlineSeconds) || has(self.maxDisruptions) || has(self.lostPodTimeoutSeconds))
-                        message: >-
-                          permanentExitCodes, startTimeoutSeconds, activeDeadlineSeconds, maxDisruptions, lostPodTimeoutSeconds and
-                          podHistory need a pod
-                      - rule: '!(has(self.data) && has(self.dataJSON))'
-                        message: data and dataJSON are mutually exclusive; leave one out
                       properties:
-                        queue:
-                          type: string
-                          description: Queue to add the job to. The queue is created automatically.
-                          maxLength: 128
-                          pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
-                        name:
-                          type: string
-                          description: Job name. Workers use it to select the handler.
-                          minLength: 1
-                          maxLength: 128
-                          pattern: ^[^\x00-\x1f\x7f]+$
-                        data:
-                          type: object
-                          description: >-
-                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys.
-                            Client-side apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such
-                            values.
-                          maxProperties: 4096
-                          x-kubernetes-preserve-unknown-fields: true
-                        dataJSON:
-                          type: string
-                          description: >-
-                            Payload passed to the handler, as a string containing any JSON value. It is sent unchanged.
-                          minLength: 1
-                          maxLength: 1048576
-                        headers:
-                          type: object
-                          description: >-
-                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total
-                            size is limited to 8 KiB.
-                          maxProperties: 32
-                          additionalProperties:
-                            type: string
-                            description: Value of the header.
-                            maxLength: 8192
-                        labels:
-                          type: object
-                          description: >-
-                            Labels used to find and count jobs in the broker. These are not Kubernetes labels.
-                          maxProperties: 32
-                          additionalProperties:
-                            type: string
-                            description: Value of the label.
-                            maxLength: 128
-                        priority:
-                          type: integer
-                          format: int32
-                          description: >-
-                            Priority of the job. Lower values run first. It does not reorder jobs that have the same
-                            groupId. Defaults to 0.
-                          minimum: 0
-                          maximum: 2097151
-                        delaySeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Number of seconds to wait before the job can start. The delay begins when the step's
-                            dependencies have finished. Defaults to no delay.
-                          minimum: 0
-                          maximum: 315360000
-                        maxAttempts:
-                          type: integer
-                          format: int32
-                          description: >-
-                            Maximum number of attempts, including the first. Defaults to the handler's setting, or
-                            else to the queue's.
-                          minimum: 1
-                          maximum: 1000
-                        backoff:
-                          description: Delay before a failed job is retried. Defaults to the queue's setting.
-                          $include: backoff
-                        leaseSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew
-                            leases automatically. If the lease expires, the job is requeued, up to maxStalled times.
-                            Defaults to the queue's setting.
-                          minimum: 1
-                          maximum: 3600
-                        attemptTimeoutSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Maximum duration of one attempt, in seconds. Defaults to the handler's setting, or
-                            else to the queue's.
-                          minimum: 1
-                          maximum: 315360000
-                        expiresAfterSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Cancels the job if it has not started within this many seconds. If unset, the job does not
-                            expire.
-                          minimum: 1
-                          maximum: 315360000
-                        maxStalled:
-                          type: integer
-                          format: int32
-                          description: >-
-                            Maximum number of times that the job is requeued because its lease expired, such as after a
-                            worker crash. The job fails if its lease expires again. Defaults to the queue's setting.
-                          minimum: 0
-                          maximum: 100
-                        groupId:
-                          type: string
-                          description: >-
-                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID
-                            start in order and, by default, run one at a time.
-                          minLength: 1
-                          maxLength: 255
-                        ttlSecondsAfterFinished:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to
-                            delete it immediately. Defaults to the queue's retention settings.
-                          minimum: 0
-                          maximum: 315360000
+                        $include: job-options
                         pod:
                           description: >-
                             Pod template, as in a CronJob. Each attempt runs as one Kubernetes Job, which also gets the
@@ -610,62 +361,12 @@ spec:
                             $(item), $(steps.NAME.result) and $(data.FIELD) are replaced in env values, image tags,
                             resource quantities, and the key of a secretKeyRef or configMapKeyRef.
                           $include: pod
-                        http:
-                          description: Sends each job's payload in an HTTP request.
-                          $include: http
-                        permanentExitCodes:
-                          description: Exit codes that fail the job even if it has attempts left.
-                          $include: exit-codes
-                        startTimeoutSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Fails the attempt if its pod has not started after this long. Use 0 to wait indefinitely.
-                            Defaults to 3,600, not counting the time until Kueue admits the Job.
-                          minimum: 0
-                          maximum: 604800
-                        activeDeadlineSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Maximum duration of all attempts of a pod's job together, from the start of the first. The
-                            job then fails permanently.
-                          minimum: 1
-                          maximum: 315360000
-                        maxDisruptions:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Number of evicted, preempted or deleted pods that an attempt replaces before it fails.
-                            Defaults to 10. To run a pod at most once, use 0 with one attempt.
-                          minimum: 0
-                          maximum: 999
-                        lostPodTimeoutSeconds:
-                          type: integer
-                          format: int64
-                          description: >-
-                            How long to wait for a pod after its deletion deadline before its node is considered lost.
-                            Use 0 to wait until it has terminated. Defaults to 60.
-                          minimum: 0
-                          maximum: 604800
-                        memoryGrowth:
-                          description: Gives a container more memory in its next attempt after it was killed for using too much.
-                          $include: memory-growth
-                        resultFrom:
-                          type: string
-                          description: >-
-                            Source of a pod's result. LastLine is the last line that the first container printed, which must be
-                            JSON. LastLineText is that line as a string. Fields is an object made from the lines
-                            NAME=TEXT and NAME:=JSON in the file $ANVILMQ_RESULT_FILE. Defaults to TerminationMessage.
-                          enum: [TerminationMessage, LastLine, LastLineText, Fields]
+                        $include: handler-options
                         workspace:
                           type: boolean
                           description: >-
                             Set to false to leave the template's workspace out of this step's pod. The step then runs even if
                             the volume is refused or lost.
-                        podHistory:
-                          description: Finished Kubernetes Jobs and their pods to keep.
-                          $include: pod-history
               finally:
                 type: array
                 description: >-
