@@ -33,7 +33,7 @@ class Entry(msgspec.Struct, frozen=True):
         synced: Whether the broker has stored the current generation, or a WorkerPool is ready.
         reason: Reason of the Ready or Succeeded condition.
         message: Message of that condition.
-        times: Values of the status fields that change with each scheduled run.
+        schedule_fields: The status fields that change with each scheduled run, if they are set.
     """
 
     key: model.Key
@@ -45,7 +45,7 @@ class Entry(msgspec.Struct, frozen=True):
     deleting: bool
     paused: bool
     template: str
-    times: tuple[str, ...]
+    schedule_fields: dict[str, Any]
     health_reason: str = ""
     flow_id: str = ""
     progress: str = ""
@@ -526,7 +526,11 @@ def entry_of(resource: model.Resource) -> Entry:
         deleting=resource.deleting,
         paused=resource.is_paused,
         template=template_ref.get("name", ""),
-        times=tuple(str(resource.status.get(name, "")) for name in definition.SCHEDULE_FIELDS),
+        schedule_fields={
+            name: resource.status[name]
+            for name in definition.SCHEDULE_FIELDS
+            if name in resource.status
+        },
         health_reason=conditions.reason_of(resource.status, Condition.RUNS_HEALTHY),
         last_run=dict(resource.status.get("lastRun", {})) or None,
         flow_id=run.flow_id(resource),
@@ -613,10 +617,9 @@ def _has_new_runs(entry: Entry, stored: Stored, undeclared: Collection[str]) -> 
         return False
     if has_new_health(entry, stored):
         return True
-    fields = zip(definition.SCHEDULE_FIELDS, definition.times_of(stored), entry.times, strict=True)
     return any(
-        str(value) != reported
-        for name, value, reported in fields
+        value != entry.schedule_fields.get(name)
+        for name, value in definition.schedule_fields(stored).items()
         if name not in undeclared and (value or name != "lastSuccessfulTime")
     )
 

@@ -3,14 +3,16 @@
 import base64
 
 import pytest
+import yaml
 
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_operator import definitions, model
-from anvilmq_operator.plan.definitions.definition import Stored, times_of
+from anvilmq_operator.plan.definitions.definition import SCHEDULE_FIELDS
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
 from tests.unit.operator_.builders import make_run
 from tests.unit.operator_.harness import MANAGER, OperatorHarness, make_scheduler
+from tests.unit.repository.tree import ROOT
 
 
 async def test_scheduler_in_an_empty_namespace_creates_an_implicit_broker(
@@ -376,7 +378,12 @@ async def test_resync_updates_schedule_times(scheduled) -> None:
     status = scheduled.status("JobScheduler", "nightly")
     assert (status["lastScheduleTime"], status["lastJobId"]) == ("2027-01-15T08:00:00Z", "job-7")
     assert scheduled.api.writes() == ["PATCH JobScheduler/nightly/status"]
-    assert times_of(Stored("", "", 1_800_000_000_000))[0] == "2027-01-15T08:00:00Z"
+
+
+def test_every_field_that_a_run_changes_is_declared_in_the_crd():
+    crd = yaml.load((ROOT / "crds" / "jobschedulers.yaml").read_text(), yaml.CSafeLoader)
+    status = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]
+    assert set(SCHEDULE_FIELDS) - set(status["properties"]) == set()
 
 
 async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(scheduled) -> None:

@@ -20,14 +20,6 @@ from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2, types_pb2
 
-SCHEDULE_FIELDS: Final = (
-    "lastScheduleTime",
-    "nextScheduleTime",
-    "lastJobId",
-    "lastFlowId",
-    *run_health.FIELDS,
-)
-"""Status fields that change with every scheduled run. Writes of only these are rate-limited."""
 _LASTING_OUTAGE_MS: Final = 60_000
 
 
@@ -86,15 +78,19 @@ def stored_of(
     )
 
 
-def times_of(stored: Stored) -> tuple[Any, ...]:
-    """Return the status values for SCHEDULE_FIELDS, with empty strings for unset fields."""
-    return (
-        conditions.rfc3339(stored.last_tick_ms) if stored.last_tick_ms else "",
-        conditions.rfc3339(stored.next_tick_ms) if stored.next_tick_ms else "",
-        stored.last_job_id,
-        stored.last_flow_id,
-        *run_health.values(stored.health),
-    )
+def schedule_fields(stored: Stored) -> dict[str, Any]:
+    """Return the status fields that change with every scheduled run. Unset fields are None."""
+    return {
+        "lastScheduleTime": run_health.optional_time(stored.last_tick_ms),
+        "nextScheduleTime": run_health.optional_time(stored.next_tick_ms),
+        "lastJobId": stored.last_job_id or None,
+        "lastFlowId": stored.last_flow_id or None,
+        **run_health.status_fields(stored.health),
+    }
+
+
+SCHEDULE_FIELDS: Final = tuple(schedule_fields(Stored(uid="", spec_hash="")))
+"""The names of those fields. Writes that change only them are rate-limited."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -364,12 +360,12 @@ def with_runs(
         health = runs_healthy(stored, stored.health)
         status = _with_health(resource, status, health, now_ms)
         status = with_condition(resource, status, overdue, now_ms)
-    times = zip(SCHEDULE_FIELDS, times_of(stored), strict=True)
     # A broker on a new volume does not know of the last success.
     kept = {
         k: v for k, v in status.items() if k not in SCHEDULE_FIELDS or k == "lastSuccessfulTime"
     }
-    return kept | {k: v for k, v in times if v != ""}
+    fields = schedule_fields(stored)
+    return kept | {name: value for name, value in fields.items() if value is not None}
 
 
 def during_outage(

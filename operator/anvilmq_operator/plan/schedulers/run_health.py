@@ -14,7 +14,6 @@ from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_proto.v1 import types_pb2
 
-FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures", "overdueTime", "active")
 _MAX_PROBLEM: Final = 240
 _PROBLEM_TAIL: Final = 60
 """A shortened message keeps this many of its last characters, which name the job."""
@@ -37,15 +36,23 @@ def last_run(run: types_pb2.LastRun) -> dict[str, str] | None:
     )
 
 
-def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
-    """Return the status values for FIELDS, with empty strings for unset fields."""
+def status_fields(health: types_pb2.RunHealth | None) -> dict[str, Any]:
+    """Return the status fields for the results of a scheduler's runs. Unset fields are None."""
+    is_reported = health is not None
     if health is None:
-        return ("",) * len(FIELDS)
-    succeeded = conditions.rfc3339(health.last_success_at_ms) if health.last_success_at_ms else ""
-    overdue_at = conditions.rfc3339(health.overdue_at_ms) if health.overdue_at_ms else ""
-    active = health.active_runs if health.HasField("active_runs") else ""
-    result = _RESULTS.get(health.last_result, "")
-    return result, succeeded, health.consecutive_failures, overdue_at, active
+        health = types_pb2.RunHealth()
+    return {
+        "lastResult": _RESULTS.get(health.last_result),
+        "lastSuccessfulTime": optional_time(health.last_success_at_ms),
+        "consecutiveFailures": health.consecutive_failures if is_reported else None,
+        "overdueTime": optional_time(health.overdue_at_ms),
+        "active": health.active_runs if health.HasField("active_runs") else None,
+    }
+
+
+def optional_time(at_ms: int) -> str | None:
+    """Format a time from the broker, which sends 0 for an unset one."""
+    return conditions.rfc3339(at_ms) if at_ms else None
 
 
 def with_problem(status: dict[str, Any]) -> dict[str, Any]:
