@@ -115,7 +115,9 @@ async def jobs_of_flow(harness, flow_id):
     """Return the IDs of the jobs that `tree_of` or `graph_of` describes, in the same order."""
     await harness.engine.settle()
     root = (await harness.call("GetFlow", job_id=flow_id)).root
-    return [child.job.job_id for child in sorted(root.children, key=lambda child: child.job.node_key)]
+    return [
+        child.job.job_id for child in sorted(root.children, key=lambda child: child.job.node_key)
+    ]
 
 
 async def add_as_flow(harness, specs):

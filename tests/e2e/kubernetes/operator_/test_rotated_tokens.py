@@ -11,11 +11,11 @@ import httpx
 import pytest
 
 from anvilmq import Anvil
-from anvilmq_pods.handlers import Handler, Pool
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render.pool import RUNNER_ROLE
 from anvilmq_operator.runner import program
 from anvilmq_operator.settings import Access
+from anvilmq_pods.handlers import Handler, Pool
 from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.operator_ import rpc
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
