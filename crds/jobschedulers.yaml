@@ -422,7 +422,7 @@ spec:
                     format: int64
                     description: >-
                       Number of seconds to wait before the job can start. The delay begins when the job is created or,
-                      if it has children, when they finish. Defaults to no delay.
+                      if it has children or dependencies, when they finish. Defaults to no delay.
                     minimum: 0
                     maximum: 315360000
                   maxAttempts:

@@ -182,9 +182,8 @@ spec:
                         data:
                           type: object
                           description: >-
-                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys.
-                            Client-side apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such
-                            values.
+                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys. Client-side
+                            apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such values.
                           maxProperties: 4096
                           x-kubernetes-preserve-unknown-fields: true
                         dataJSON:
@@ -196,8 +195,8 @@ spec:
                         headers:
                           type: object
                           description: >-
-                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total
-                            size is limited to 8 KiB.
+                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total size is
+                            limited to 8 KiB.
                           maxProperties: 32
                           additionalProperties:
                             type: string
@@ -205,8 +204,7 @@ spec:
                             maxLength: 8192
                         labels:
                           type: object
-                          description: >-
-                            Labels used to find and count jobs in the broker. These are not Kubernetes labels.
+                          description: Labels used to find and count jobs in the broker. These are not Kubernetes labels.
                           maxProperties: 32
                           additionalProperties:
                             type: string
@@ -216,16 +214,16 @@ spec:
                           type: integer
                           format: int32
                           description: >-
-                            Priority of the job. Lower values run first. It does not reorder jobs that have the same
-                            groupId. Defaults to 0.
+                            Priority of the job. Lower values run first. It does not reorder jobs that have the same groupId.
+                            Defaults to 0.
                           minimum: 0
                           maximum: 2097151
                         delaySeconds:
                           type: integer
                           format: int64
                           description: >-
-                            Number of seconds to wait before the job can start. The delay begins when the job is created
-                            or, if it has children, when they finish. Defaults to no delay.
+                            Number of seconds to wait before the job can start. The delay begins when the job is created or,
+                            if it has children or dependencies, when they finish. Defaults to no delay.
                           minimum: 0
                           maximum: 315360000
                         maxAttempts:
@@ -268,9 +266,9 @@ spec:
                           type: integer
                           format: int64
                           description: >-
-                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew
-                            leases automatically. If the lease expires, the job is requeued, up to maxStalled times.
-                            Defaults to the queue's setting.
+                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew leases
+                            automatically. If the lease expires, the job is requeued, up to maxStalled times. Defaults to the
+                            queue's setting.
                           minimum: 1
                           maximum: 3600
                         attemptTimeoutSeconds:
@@ -285,25 +283,32 @@ spec:
                           type: integer
                           format: int64
                           description: >-
-                            Cancels the job if it has not started within this many seconds. If unset, the job does not
-                            expire.
+                            Cancels the job if it has not started within this many seconds. If unset, the job does not expire.
                           minimum: 1
                           maximum: 315360000
                         maxStalled:
                           type: integer
                           format: int32
                           description: >-
-                            Maximum number of times that the job is requeued because its lease expired, such as after a
-                            worker crash. The job fails if its lease expires again. Defaults to the queue's setting.
+                            Maximum number of times that the job is requeued because its lease expired, such as after a worker
+                            crash. The job fails if its lease expires again. Defaults to the queue's setting.
                           minimum: 0
                           maximum: 100
                         groupId:
                           type: string
                           description: >-
-                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID
-                            start in order and, by default, run one at a time.
+                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID start in
+                            order and, by default, run one at a time.
                           minLength: 1
                           maxLength: 255
+                        ttlSecondsAfterFinished:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to delete it
+                            immediately. Defaults to the queue's retention settings.
+                          minimum: 0
+                          maximum: 315360000
                         customId:
                           type: string
                           description: >-
@@ -311,14 +316,6 @@ spec:
                             has another job with the same ID, in any state.
                           minLength: 1
                           maxLength: 255
-                        ttlSecondsAfterFinished:
-                          type: integer
-                          format: int64
-                          description: >-
-                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to
-                            delete it immediately. Defaults to the queue's retention settings.
-                          minimum: 0
-                          maximum: 315360000
                     onFailure:
                       type: string
                       description: >-
@@ -501,8 +498,6 @@ spec:
                         message: resultFrom needs a pod
                       - rule: has(self.pod) || !has(self.memoryGrowth)
                         message: memoryGrowth needs a pod
-                      - rule: has(self.pod) || !has(self.workspace)
-                        message: workspace needs a pod
                       - rule: >-
                           has(self.pod) || !(has(self.permanentExitCodes) || has(self.startTimeoutSeconds) || has(self.podHistory) ||
                           has(self.activeDeadlineSeconds) || has(self.maxDisruptions) || has(self.lostPodTimeoutSeconds))
@@ -511,6 +506,8 @@ spec:
                           podHistory need a pod
                       - rule: '!(has(self.data) && has(self.dataJSON))'
                         message: data and dataJSON are mutually exclusive; leave one out
+                      - rule: has(self.pod) || !has(self.workspace)
+                        message: workspace needs a pod
                       properties:
                         queue:
                           type: string
@@ -526,9 +523,8 @@ spec:
                         data:
                           type: object
                           description: >-
-                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys.
-                            Client-side apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such
-                            values.
+                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys. Client-side
+                            apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such values.
                           maxProperties: 4096
                           x-kubernetes-preserve-unknown-fields: true
                         dataJSON:
@@ -540,8 +536,8 @@ spec:
                         headers:
                           type: object
                           description: >-
-                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total
-                            size is limited to 8 KiB.
+                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total size is
+                            limited to 8 KiB.
                           maxProperties: 32
                           additionalProperties:
                             type: string
@@ -549,8 +545,7 @@ spec:
                             maxLength: 8192
                         labels:
                           type: object
-                          description: >-
-                            Labels used to find and count jobs in the broker. These are not Kubernetes labels.
+                          description: Labels used to find and count jobs in the broker. These are not Kubernetes labels.
                           maxProperties: 32
                           additionalProperties:
                             type: string
@@ -560,16 +555,16 @@ spec:
                           type: integer
                           format: int32
                           description: >-
-                            Priority of the job. Lower values run first. It does not reorder jobs that have the same
-                            groupId. Defaults to 0.
+                            Priority of the job. Lower values run first. It does not reorder jobs that have the same groupId.
+                            Defaults to 0.
                           minimum: 0
                           maximum: 2097151
                         delaySeconds:
                           type: integer
                           format: int64
                           description: >-
-                            Number of seconds to wait before the job can start. The delay begins when the step's
-                            dependencies have finished. Defaults to no delay.
+                            Number of seconds to wait before the job can start. The delay begins when the job is created or,
+                            if it has children or dependencies, when they finish. Defaults to no delay.
                           minimum: 0
                           maximum: 315360000
                         maxAttempts:
@@ -612,9 +607,9 @@ spec:
                           type: integer
                           format: int64
                           description: >-
-                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew
-                            leases automatically. If the lease expires, the job is requeued, up to maxStalled times.
-                            Defaults to the queue's setting.
+                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew leases
+                            automatically. If the lease expires, the job is requeued, up to maxStalled times. Defaults to the
+                            queue's setting.
                           minimum: 1
                           maximum: 3600
                         attemptTimeoutSeconds:
@@ -629,31 +624,30 @@ spec:
                           type: integer
                           format: int64
                           description: >-
-                            Cancels the job if it has not started within this many seconds. If unset, the job does not
-                            expire.
+                            Cancels the job if it has not started within this many seconds. If unset, the job does not expire.
                           minimum: 1
                           maximum: 315360000
                         maxStalled:
                           type: integer
                           format: int32
                           description: >-
-                            Maximum number of times that the job is requeued because its lease expired, such as after a
-                            worker crash. The job fails if its lease expires again. Defaults to the queue's setting.
+                            Maximum number of times that the job is requeued because its lease expired, such as after a worker
+                            crash. The job fails if its lease expires again. Defaults to the queue's setting.
                           minimum: 0
                           maximum: 100
                         groupId:
                           type: string
                           description: >-
-                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID
-                            start in order and, by default, run one at a time.
+                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID start in
+                            order and, by default, run one at a time.
                           minLength: 1
                           maxLength: 255
                         ttlSecondsAfterFinished:
                           type: integer
                           format: int64
                           description: >-
-                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to
-                            delete it immediately. Defaults to the queue's retention settings.
+                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to delete it
+                            immediately. Defaults to the queue's retention settings.
                           minimum: 0
                           maximum: 315360000
                         pod:
@@ -796,11 +790,6 @@ spec:
                             JSON. LastLineText is that line as a string. Fields is an object made from the lines
                             NAME=TEXT and NAME:=JSON in the file $ANVILMQ_RESULT_FILE. Defaults to TerminationMessage.
                           enum: [TerminationMessage, LastLine, LastLineText, Fields]
-                        workspace:
-                          type: boolean
-                          description: >-
-                            Set to false to leave the template's workspace out of this step's pod. The step then runs even if
-                            the volume is refused or lost.
                         podHistory:
                           description: Finished Kubernetes Jobs and their pods to keep.
                           type: object
@@ -823,6 +812,11 @@ spec:
                               description: Also deletes a Job this long after it finished.
                               minimum: 0
                               maximum: 315360000
+                        workspace:
+                          type: boolean
+                          description: >-
+                            Set to false to leave the template's workspace out of this step's pod. The step then runs even if
+                            the volume is refused or lost.
               finally:
                 type: array
                 description: >-
