@@ -36,6 +36,7 @@ latest_data="not test_data.py or schema-49"
     tests/e2e/processes/workers/test_error_reporting.py::test_sentry_puts_a_job_in_the_trace_of_its_request_and_ignores_relay_polls \
     tests/unit/dashboard/test_access.py \
     tests/unit/domain/test_schedule_accepted.py \
+    tests/unit/operator_/test_api_connection.py \
     tests/unit/operator_/test_kube.py \
     tests/unit/operator_/test_program.py \
     tests/unit/sdk/transport/test_channel.py \

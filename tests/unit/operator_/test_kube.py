@@ -1,5 +1,5 @@
-"""The Kubernetes client's requests. `make e2e-lowest` repeats these tests with its lowest supported
-version.
+"""The Kubernetes client's requests. `make e2e-lowest` repeats these tests with the lowest
+supported version of aiohttp.
 """
 
 import pytest
