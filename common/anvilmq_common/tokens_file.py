@@ -25,7 +25,7 @@ class Grant(msgspec.Struct, forbid_unknown_fields=True):
     queues: list[str] = msgspec.field(default_factory=lambda: ["*"])
 
 
-class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
+class TokenEntry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """A token and its permissions."""
 
     name: str
@@ -43,13 +43,13 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, kw_o
         )
 
 
-def parse(text: str) -> list[Entry]:
+def parse(text: str) -> list[TokenEntry]:
     """Parse and validate a tokens file, or raise TokensInvalid. A file with only comments has no
     entries.
     """
     try:
         raw = _load(text)
-        entries = msgspec.convert([] if raw is None else raw, list[Entry])
+        entries = msgspec.convert([] if raw is None else raw, list[TokenEntry])
     except yaml.YAMLError as error:
         # The parser's message quotes the offending line, which may contain a token.
         mark = getattr(error, "problem_mark", None)
@@ -75,7 +75,7 @@ def parse(text: str) -> list[Entry]:
     return entries
 
 
-def dump(entries: list[Entry]) -> str:
+def dump(entries: list[TokenEntry]) -> str:
     """Return the text of a tokens file."""
     return yaml.safe_dump(msgspec.to_builtins(entries), sort_keys=False)
 
@@ -91,7 +91,7 @@ def _load(text: str) -> Any:
         ) from None
 
 
-def _check(entry: Entry) -> None:
+def _check(entry: TokenEntry) -> None:
     if bool(entry.token) == bool(entry.token_sha256):
         raise TokensInvalid(f"entry {entry.name!r} must set exactly one of token and token_sha256")
     if entry.token_sha256 and not _SHA256.fullmatch(entry.token_sha256):

@@ -14,7 +14,7 @@ from anvilmq.jobs import JobDef, Registry
 from anvilmq.worker import MAX_QUEUES, Pool
 from anvilmq_handlers import catch_all
 from anvilmq_local.runner import Runner
-from anvilmq_local.steps import DefinedHandler, Step, Target
+from anvilmq_local.steps import DefinedHandler, LocalStep, Target
 from anvilmq_local.stubs import Stubs
 
 CONCURRENCY: Final = 100
@@ -64,7 +64,7 @@ def pools(app: Anvil, concurrency: int) -> list[Pool]:
 
 
 def runner_jobs(
-    handlers: Mapping[Target, DefinedHandler], worker_steps: Sequence[Step], app: Anvil | None
+    handlers: Mapping[Target, DefinedHandler], worker_steps: Sequence[LocalStep], app: Anvil | None
 ) -> dict[Target, DefinedHandler | None]:
     """Return the jobs that the local runner takes instead of the user's `app`, by queue and name.
 
@@ -82,7 +82,7 @@ def runner_jobs(
     return jobs
 
 
-def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> None:
+def check_shared_handlers(app: Anvil, steps: Sequence[LocalStep], stubs: Stubs) -> None:
     """Raise ValueError if only some of the jobs of one Python handler have a stub.
 
     Several steps, or the items of a loop, can have the same target, which is a queue and job name.
@@ -101,7 +101,7 @@ def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> No
             )
 
 
-def with_stubs(app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> Anvil:
+def with_stubs(app: Anvil, runner: Runner, steps: Sequence[LocalStep], stubs: Stubs) -> Anvil:
     """Return a view of the user's app, in which the runner takes the steps that are stubbed or have
     no handler.
 
@@ -117,7 +117,9 @@ class _StubbedRegistry(Registry):
     runner's stubs.
     """
 
-    def __init__(self, app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> None:
+    def __init__(
+        self, app: Anvil, runner: Runner, steps: Sequence[LocalStep], stubs: Stubs
+    ) -> None:
         super().__init__()
         self._app = app
         self._runner = runner

@@ -25,7 +25,7 @@ class DefinedHandler(NamedTuple):
     field: str
 
 
-class Step(NamedTuple):
+class LocalStep(NamedTuple):
     """A step of a run, or the job of a scheduler.
 
     Attributes:
@@ -110,7 +110,7 @@ def nested_templates(bundle: Bundle, template: Resource) -> Iterator[Resource]:
             yield bundle.template(step["template"]["name"], template, f"{field}.template.name")
 
 
-def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
+def reachable(bundle: Bundle, entry: Resource) -> list[LocalStep]:
     """Return every step that a run of a template, a FlowRun or a scheduler can contain.
 
     Raises ManifestError.
@@ -126,7 +126,7 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
     return [_single_job(_target(job, inline_target), entry, "spec.jobTemplate")]
 
 
-def list_all(bundle: Bundle) -> list[Step]:
+def list_all(bundle: Bundle) -> list[LocalStep]:
     """Return the steps of every template, and the jobs of every scheduler and pool.
 
     Raises ManifestError.
@@ -145,15 +145,15 @@ def list_all(bundle: Bundle) -> list[Step]:
     return listed
 
 
-def _single_job(target: Target, resource: Resource, field: str) -> Step:
+def _single_job(target: Target, resource: Resource, field: str) -> LocalStep:
     """Return the Step for a job outside a template, whose path is its name."""
     _, job_name = target
-    return Step(step_names.build("", [Part(job_name)], job_name), target, resource, field)
+    return LocalStep(step_names.build("", [Part(job_name)], job_name), target, resource, field)
 
 
 def _steps_in(
     bundle: Bundle, template: Resource, parents: tuple[Part, ...], outer: tuple[str, ...]
-) -> Iterator[Step]:
+) -> Iterator[LocalStep]:
     """Yield a template's steps, including those of nested templates, or its nodes if it is a tree.
 
     Args:
@@ -173,14 +173,14 @@ def _steps_in(
             target = _target(step["job"], inline.step_target(template.name, step["name"]))
             _, job_name = target
         names = step_names.build(templates[0], parts, job_name)
-        yield Step(names, target, template, field, is_approval="signal" in step)
+        yield LocalStep(names, target, template, field, is_approval="signal" in step)
         if "template" in step:
             nested = bundle.template(step["template"]["name"], template, f"{field}.template.name")
             yield from _steps_in(bundle, nested, parts, templates)
     yield from _nodes_in(template, parents, outermost=templates[0])
 
 
-def _nodes_in(template: Resource, parents: tuple[Part, ...], outermost: str) -> Iterator[Step]:
+def _nodes_in(template: Resource, parents: tuple[Part, ...], outermost: str) -> Iterator[LocalStep]:
     """Yield a Step for each node of a tree template, which lists parents before their children.
 
     A node's path is its parent's path plus its own name. The root of a nested tree has the name of
@@ -201,7 +201,7 @@ def _nodes_in(template: Resource, parents: tuple[Part, ...], outermost: str) -> 
             parts = (Part(job_name, tree_root=name),)
             prefixes[name] = ()
         names = step_names.build(outermost, parts, job_name)
-        yield Step(names, (node["job"]["queue"], job_name), template, f"spec.nodes[{index}]")
+        yield LocalStep(names, (node["job"]["queue"], job_name), template, f"spec.nodes[{index}]")
 
 
 def _own_steps(template: Resource) -> Iterator[tuple[str, Mapping[str, Any]]]:

@@ -11,7 +11,7 @@ import msgspec
 from anvilmq_local import patterns
 from anvilmq_local.patterns import Coverage
 from anvilmq_local.step_names import Names
-from anvilmq_local.steps import Step
+from anvilmq_local.steps import LocalStep
 from anvilmq_manifests import inline
 
 
@@ -123,7 +123,7 @@ class Stubs:
     def __iter__(self) -> Iterator[Stub]:
         return iter(self._stubs)
 
-    def add(self, stub: Stub, steps: Sequence[Step]) -> None:
+    def add(self, stub: Stub, steps: Sequence[LocalStep]) -> None:
         """Add a stub. Raises ValueError unless its pattern can match a step that runs a job.
 
         Approvals and nested templates have no job of their own (their `target` is None), so they
@@ -174,23 +174,23 @@ class Stubs:
             or _first_match(latest_first, inner_paths)
         )
 
-    def coverage(self, step: Step) -> Coverage:
+    def coverage(self, step: LocalStep) -> Coverage:
         """Return how many of a step's jobs have a stub. A loop has one job for each item."""
         return max((self._coverage(stub, step) for stub in self._stubs), default=Coverage.NONE)
 
-    def matches_all_jobs(self, step: Step) -> bool:
+    def matches_all_jobs(self, step: LocalStep) -> bool:
         """Return whether all of a step's jobs have a stub, which for a loop means every item."""
         return self.coverage(step) is Coverage.ALL
 
-    def matches_any_job(self, step: Step) -> bool:
+    def matches_any_job(self, step: LocalStep) -> bool:
         """Return whether a stub can match at least one of a step's jobs, such as one loop item."""
         return self.coverage(step) is not Coverage.NONE
 
-    def matched_steps(self, stub: Stub, steps: Iterable[Step]) -> list[Step]:
+    def matched_steps(self, stub: Stub, steps: Iterable[LocalStep]) -> list[LocalStep]:
         """Return the steps of which a stub can match a job."""
         return [step for step in steps if step.target and self._coverage(stub, step)]
 
-    def template_name_warning(self, stub: Stub, steps: Iterable[Step]) -> str | None:
+    def template_name_warning(self, stub: Stub, steps: Iterable[LocalStep]) -> str | None:
         """Return a warning if a pattern matches steps only through the name of their template.
 
         The job of a step's own pod or request is named TEMPLATE/STEP, so `deploy*` matches every
@@ -213,10 +213,10 @@ class Stubs:
             f"write '{surprising[0].resource.name}/*' for all of its steps"
         )
 
-    def _coverage(self, stub: Stub, step: Step) -> Coverage:
+    def _coverage(self, stub: Stub, step: LocalStep) -> Coverage:
         return patterns.coverage(stub.pattern, (*step.names.own, *self._paths(step)))
 
-    def _paths(self, step: Step) -> tuple[str, ...]:
+    def _paths(self, step: LocalStep) -> tuple[str, ...]:
         if self._runs_any_template:
             return (*step.names.paths, *step.names.inner_paths)
         return step.names.paths
@@ -235,13 +235,13 @@ def _first_match(stubs: Sequence[Stub], names: Sequence[str]) -> Stub | None:
     return next((stub for stub in stubs if patterns.matches(stub.pattern, names)), None)
 
 
-def list_paths(steps: Iterable[Step]) -> str:
+def list_paths(steps: Iterable[LocalStep]) -> str:
     """Return the end of an error message, which suggests these steps' paths."""
     paths = join_paths(steps)
     return f"use one of {paths}" if paths else "there is no such step in the manifests"
 
 
-def join_paths(steps: Iterable[Step]) -> str:
+def join_paths(steps: Iterable[LocalStep]) -> str:
     """Return the paths of up to 20 of these steps."""
     paths = list(dict.fromkeys(step.path for step in steps))
     return ", ".join(paths[:20]) + (", …" if len(paths) > 20 else "")

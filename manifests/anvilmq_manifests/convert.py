@@ -285,14 +285,14 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
     return message
 
 
-def _with_target(template_name: str, step: specs.Step, field: str) -> specs.Step:
+def _with_target(template_name: str, step: specs.StepSpec, field: str) -> specs.StepSpec:
     job = step.job and inline.resolve(
         step.job, *inline.step_target(template_name, step.name), f"{field}.job"
     )
     return msgspec.structs.replace(step, job=job)
 
 
-def _step(step: specs.Step, encode: JsonEncoder) -> types_pb2.Step:
+def _step(step: specs.StepSpec, encode: JsonEncoder) -> types_pb2.Step:
     message = types_pb2.Step(
         name=step.name,
         job=_job(step.job, encode) if step.job else None,

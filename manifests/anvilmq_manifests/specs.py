@@ -202,7 +202,7 @@ class StepTemplate(_Spec, frozen=True):
     params: dict[str, Any] = msgspec.field(default_factory=dict)
 
 
-class Step(_Spec, frozen=True):
+class StepSpec(_Spec, frozen=True):
     """One step of a graph."""
 
     name: str
@@ -255,8 +255,8 @@ class TemplateSpec(_Spec, frozen=True):
     nodes: list[Node] = msgspec.field(default_factory=list)
     params: list[Param] = msgspec.field(default_factory=list)
     deletion_policy: Literal["Delete", "Retain"] = "Delete"
-    steps: list[Step] = msgspec.field(default_factory=list)
-    finally_steps: list[Step] = msgspec.field(default_factory=list, name="finally")
+    steps: list[StepSpec] = msgspec.field(default_factory=list)
+    finally_steps: list[StepSpec] = msgspec.field(default_factory=list, name="finally")
     timeout_seconds: PositiveSeconds = 0
     finally_timeout_seconds: PositiveSeconds = 0
     update_policy: Literal["AllRuns", "NewRuns"] = "NewRuns"
@@ -268,7 +268,7 @@ class TemplateSpec(_Spec, frozen=True):
     allowed_names: dict[NameList, list[str]] = msgspec.field(default_factory=dict)
 
     @property
-    def steps_by_field(self) -> dict[str, Step]:
+    def steps_by_field(self) -> dict[str, StepSpec]:
         """Every step, including the clean-up steps, by its path in the manifest."""
         lists = {"steps": self.steps, "finally": self.finally_steps}
         return {

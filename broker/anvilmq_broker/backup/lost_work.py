@@ -129,8 +129,8 @@ def check_values(db: SqliteDatabase) -> None:
             ((value,),) = db.connection.execute(
                 f"SELECT {column} FROM {table} WHERE rowid = ?", (rowid,)
             )
-            verdict = "lost" if _OVERWRITTEN_JSON.match(value) else "suspect"
-            db.connection.execute(f"INSERT OR IGNORE INTO {verdict} VALUES (?)", (number,))
+            outcome = "lost" if _OVERWRITTEN_JSON.match(value) else "suspect"
+            db.connection.execute(f"INSERT OR IGNORE INTO {outcome} VALUES (?)", (number,))
 
 
 def suspect_ids(db: SqliteDatabase) -> list[str]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from anvilmq import errors
 from anvilmq_cli import exits
-from anvilmq_cli.input.documents import Entry
+from anvilmq_cli.input.documents import ParsedDocument
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_manifests import inline
 from anvilmq_manifests.specs import ManifestError
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 async def apply[T, M: "Message"](
     cli: Cli,
-    entries: Sequence[Entry[T]],
+    entries: Sequence[ParsedDocument[T]],
     view: View[M],
     upsert: Callable[[Admin, T], Awaitable[M]],
     *,
@@ -37,7 +37,7 @@ async def apply[T, M: "Message"](
     the request. Definitions that cannot depend on each other may be sent `at_once`, so that they
     share their round trips and commits.
     """
-    valid: list[tuple[Entry[T], T]] = []
+    valid: list[tuple[ParsedDocument[T], T]] = []
     for entry in entries:
         try:
             if isinstance(entry.value, ManifestError):
@@ -69,7 +69,9 @@ async def apply[T, M: "Message"](
     return exits.for_error(failures[0]) if failures else exits.SUCCESS
 
 
-def _report_rejection[T](cli: Cli, entry: Entry[T], error: BaseException) -> errors.CallError:
+def _report_rejection[T](
+    cli: Cli, entry: ParsedDocument[T], error: BaseException
+) -> errors.CallError:
     """Print the broker's reason for rejecting an entry, and raise any other error."""
     if isinstance(error, errors.Unavailable) or not isinstance(error, errors.CallError):
         raise error

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from anvilmq.admin import Admin
-    from anvilmq_cli.input.documents import Entry
+    from anvilmq_cli.input.documents import ParsedDocument
 
 FlowId = Annotated[
     str,
@@ -120,7 +120,11 @@ def add(
 
 
 async def _add(
-    cli: Cli, entries: list[Entry[pb.types.FlowNode]], trees: list[pb.types.FlowNode], *, wait: bool
+    cli: Cli,
+    entries: list[ParsedDocument[pb.types.FlowNode]],
+    trees: list[pb.types.FlowNode],
+    *,
+    wait: bool,
 ) -> int:
     from anvilmq import errors
 

@@ -161,8 +161,8 @@ async def _decide(
         request.step = step or step_lookup.awaiting_signal(root)
         response = await admin.decide_approval(request)
     if cli.printer.format.is_table:
-        verdict = "approved" if request.HasField("approve_json") else "rejected"
-        cli.terminal.out(f"{request.step} {'was already ' if response.existing else ''}{verdict}")
+        outcome = "approved" if request.HasField("approve_json") else "rejected"
+        cli.terminal.out(f"{request.step} {'was already ' if response.existing else ''}{outcome}")
     else:
         cli.printer.message(response)
     return exits.SUCCESS

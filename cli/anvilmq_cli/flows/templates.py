@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from anvilmq.admin import Admin
-    from anvilmq_cli.input.documents import Entry
-    from anvilmq_cli.output.lint_report import Verdict
+    from anvilmq_cli.input.documents import ParsedDocument
+    from anvilmq_cli.output.lint_report import LintResult
     from anvilmq_manifests.workspaces import Outline
 
 TemplateName = Annotated[str, argument("NAME", "Template name.")]
@@ -148,7 +148,7 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
 
     all_entries = documents.read(files, cli.terminal, flow_files.to_template, skim_foreign=True)
     entries = documents.skip_other_resources(all_entries, "FlowTemplate", cli.terminal)
-    entries, pool_verdicts = pool_lint.check_pools(entries)
+    entries, pool_results = pool_lint.check_pools(entries)
     # An entry's value is its template, or the error that made it invalid. An outline summarizes a
     # template for the checks that span nested templates.
     outlines = {
@@ -156,23 +156,23 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
         for entry in entries
         if not isinstance(entry.value, ManifestError)
     }
-    verdicts = [_verdict(entry, outlines) for entry in entries]
-    verdicts += pool_verdicts
-    verdicts += queue_lint.check_queues(all_entries)
-    verdicts += run_lint.check_runs(all_entries)
+    results = [_result(entry, outlines) for entry in entries]
+    results += pool_results
+    results += queue_lint.check_queues(all_entries)
+    results += run_lint.check_runs(all_entries)
     if cli.printer.format.is_table:
-        lint_report.print_verdicts(cli.terminal, verdicts)
+        lint_report.print_results(cli.terminal, results)
     else:
         items = [
             {
-                "where": verdict.where,
-                "problems": [] if verdict.problem is None else [verdict.problem],
-                "warnings": list(verdict.warnings),
+                "where": result.where,
+                "problems": [] if result.problem is None else [result.problem],
+                "warnings": list(result.warnings),
             }
-            for verdict in verdicts
+            for result in results
         ]
         cli.printer.value({"items": items})
-    return lint_report.exit_code(verdicts, strict=strict)
+    return lint_report.exit_code(results, strict=strict)
 
 
 def render(
@@ -219,24 +219,26 @@ def render(
     template_values.print_tree(cli, root)
 
 
-def _entries(cli: Cli, files: list[str]) -> list[Entry[pb.template.FlowTemplate]]:
+def _entries(cli: Cli, files: list[str]) -> list[ParsedDocument[pb.template.FlowTemplate]]:
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import documents
 
     return documents.read(files, cli.terminal, flow_files.to_template)
 
 
-def _verdict(entry: Entry[pb.template.FlowTemplate], outlines: Mapping[str, Outline]) -> Verdict:
+def _result(
+    entry: ParsedDocument[pb.template.FlowTemplate], outlines: Mapping[str, Outline]
+) -> LintResult:
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import template_rules
-    from anvilmq_cli.output.lint_report import Verdict
+    from anvilmq_cli.output.lint_report import LintResult
     from anvilmq_manifests.specs import ManifestError
 
     if isinstance(entry.value, ManifestError):
-        return Verdict(entry.where, str(entry.value))
+        return LintResult(entry.where, str(entry.value))
     try:
         template_rules.check(entry.value)
         warnings = flow_files.warnings(entry.document, outlines)
     except ManifestError as error:
-        return Verdict(entry.where, entry.explain(str(error)))
-    return Verdict(entry.where, None, warnings, entry.has_file_warning)
+        return LintResult(entry.where, entry.explain(str(error)))
+    return LintResult(entry.where, None, warnings, entry.has_file_warning)

@@ -28,7 +28,7 @@ _KIND: Final = re.compile(r"""^kind:[ \t]*["']?(\w*)""", re.MULTILINE)
 _NAME: Final = re.compile(r"""(?:^  |^metadata: \{)name: ["']?([\w.:-]+)""", re.MULTILINE)
 
 
-class Entry[T](msgspec.Struct, frozen=True):
+class ParsedDocument[T](msgspec.Struct, frozen=True):
     """One document of a file.
 
     Attributes:
@@ -64,7 +64,7 @@ def read[T](
     convert: Callable[[Any], T],
     *,
     skim_foreign: bool = False,
-) -> list[Entry[T]]:
+) -> list[ParsedDocument[T]]:
     """Read and convert every document in the files.
 
     A document that cannot be converted gets an entry with a ManifestError as its value. Raises
@@ -73,7 +73,7 @@ def read[T](
     With `skim_foreign`, only the kind and name of a resource from another API group are read. Helm
     accepts YAML that our parser rejects, and the user may not own the chart that produced it.
     """
-    entries: list[Entry[T]] = []
+    entries: list[ParsedDocument[T]] = []
     for path in paths:
         source = files.display_name(path)
         data = files.read(flag="", path=path, terminal=terminal)
@@ -101,7 +101,9 @@ def read[T](
             except (ValueError, TypeError, RecursionError) as error:
                 # Besides ManifestError, this covers values that protobuf or JSON cannot encode.
                 value = ManifestError(str(error))
-            entries.append(Entry(where, value, document, has_file_warning=bool(file_warning)))
+            entries.append(
+                ParsedDocument(where, value, document, has_file_warning=bool(file_warning))
+            )
     return entries
 
 
@@ -119,8 +121,12 @@ def parse(
 
 
 def reject_duplicates[T](
-    entries: list[Entry[T]], kind: str, name_of: Callable[[T], str], *, per_namespace: bool = False
-) -> list[Entry[T]]:
+    entries: list[ParsedDocument[T]],
+    kind: str,
+    name_of: Callable[[T], str],
+    *,
+    per_namespace: bool = False,
+) -> list[ParsedDocument[T]]:
     """Replace each definition that repeats an earlier name with an error.
 
     With `per_namespace`, resources in different namespaces may have the same name.
@@ -132,14 +138,14 @@ def reject_duplicates[T](
             namespace = entry.namespace if per_namespace else ""
             if (namespace, name) in seen:
                 error = ManifestError(f"name: duplicate {kind} name {name!r}")
-                checked[index] = Entry(entry.where, error, entry.document)
+                checked[index] = ParsedDocument(entry.where, error, entry.document)
             seen.add((namespace, name))
     return checked
 
 
 def skip_other_resources[T](
-    entries: list[Entry[T]], kind: str, terminal: Terminal
-) -> list[Entry[T]]:
+    entries: list[ParsedDocument[T]], kind: str, terminal: Terminal
+) -> list[ParsedDocument[T]]:
     """Return the entries without the resources that the linter of `kind` does not check.
 
     Each skipped resource gets a note. If the files appear to be meant for another command, all the

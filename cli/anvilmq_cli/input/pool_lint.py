@@ -4,24 +4,26 @@ from __future__ import annotations
 
 from typing import Any
 
-from anvilmq_cli.input.documents import Entry
-from anvilmq_cli.output.lint_report import Verdict
+from anvilmq_cli.input.documents import ParsedDocument
+from anvilmq_cli.output.lint_report import LintResult
 from anvilmq_manifests import admission, pitfalls
 from anvilmq_manifests.resources import WORKER_POOL
 from anvilmq_manifests.specs import ManifestError
 
 
-def check_pools[T](entries: list[Entry[T]]) -> tuple[list[Entry[T]], list[Verdict]]:
-    """Return the entries that are not pools, and a verdict for each pool."""
+def check_pools[T](
+    entries: list[ParsedDocument[T]],
+) -> tuple[list[ParsedDocument[T]], list[LintResult]]:
+    """Return the entries that are not pools, and a result for each pool."""
     others = [entry for entry in entries if entry.kind != WORKER_POOL]
-    return others, [_verdict(entry) for entry in entries if entry.kind == WORKER_POOL]
+    return others, [_result(entry) for entry in entries if entry.kind == WORKER_POOL]
 
 
-def _verdict[T](entry: Entry[T]) -> Verdict:
+def _result[T](entry: ParsedDocument[T]) -> LintResult:
     try:
-        return Verdict(entry.where, None, _warnings(entry.document), entry.has_file_warning)
+        return LintResult(entry.where, None, _warnings(entry.document), entry.has_file_warning)
     except ManifestError as error:
-        return Verdict(entry.where, f"spec.{error}")
+        return LintResult(entry.where, f"spec.{error}")
 
 
 def _warnings(document: dict[str, Any]) -> list[str]:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from anvilmq_cli.input.documents import Entry
-from anvilmq_cli.output.lint_report import Verdict
+from anvilmq_cli.input.documents import ParsedDocument
+from anvilmq_cli.output.lint_report import LintResult
 
 
 class _Use(NamedTuple):
@@ -21,21 +21,21 @@ class _Use(NamedTuple):
     name: str
 
 
-def check_queues[T](entries: list[Entry[T]]) -> list[Verdict]:
+def check_queues[T](entries: list[ParsedDocument[T]]) -> list[LintResult]:
     """Return a warning for each unused Queue that seems to be meant for another queue."""
     uses = [use for entry in entries for use in _uses(entry)]
     queues = [entry for entry in entries if entry.kind == "Queue"]
     configured = {_queue_name(entry.document) or _name(entry.document) for entry in queues}
-    verdicts = []
+    results = []
     for entry in queues:
         name = _name(entry.document)
         if _queue_name(entry.document) or any(use.queue == name for use in uses):
             continue
         for use in uses:
             if use.queue not in configured and _has_same_affixes(name, use):
-                verdicts.append(Verdict(entry.where, None, [_warning(name, use)]))
+                results.append(LintResult(entry.where, None, [_warning(name, use)]))
                 break
-    return verdicts
+    return results
 
 
 def _has_same_affixes(name: str, use: _Use) -> bool:
@@ -56,7 +56,7 @@ def _warning(name: str, use: _Use) -> str:
     )
 
 
-def _uses[T](entry: Entry[T]) -> list[_Use]:
+def _uses[T](entry: ParsedDocument[T]) -> list[_Use]:
     if entry.kind not in ("WorkerPool", "JobScheduler", "FlowTemplate", "Queue"):
         return []
     return [

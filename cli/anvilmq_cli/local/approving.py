@@ -12,7 +12,7 @@ from anvilmq_cli.exits import UsageError
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_local import patterns, stubs
 from anvilmq_local.patterns import Coverage
-from anvilmq_local.steps import Step
+from anvilmq_local.steps import LocalStep
 from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest, ListApprovalsRequest
 
 _POLL_S = 0.1
@@ -26,7 +26,11 @@ class Approver:
     """
 
     def __init__(
-        self, terminal: Terminal, steps: Sequence[Step], approved: list[str], rejected: list[str]
+        self,
+        terminal: Terminal,
+        steps: Sequence[LocalStep],
+        approved: list[str],
+        rejected: list[str],
     ) -> None:
         self._terminal = terminal
         self._approved = approved
@@ -85,7 +89,7 @@ class Approver:
                 if is_approved is None:
                     is_approved = await self._ask(approval.step)
                 request = DecideApprovalRequest(job_id=approval.job_id)
-                # Setting either field selects the verdict. An empty string means its default result
+                # Setting either field sets the decision. An empty string means its default result
                 # or reason.
                 if is_approved:
                     request.approve_json = ""

@@ -11,7 +11,7 @@ from anvilmq_cli.input import values
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.local.saved_runs import Outline
 from anvilmq_local.bundle import Bundle, Resource
-from anvilmq_local.steps import Step, Target
+from anvilmq_local.steps import LocalStep, Target
 from anvilmq_local.stubs import Stub
 from anvilmq_manifests import definitions, inline, pod_references, resources, specs, strings
 from anvilmq_manifests.resources import CONFIG_MAP, FLOW_TEMPLATE, QUEUE, WORKER_POOL
@@ -22,7 +22,7 @@ _EDITABLE_IN_JOB: Final = ("pod", "http", "workspace", *inline.POD_OPTIONS)
 REMEDY: Final = "undo that edit, or remove --resume to start a new run"
 
 
-def outline(bundle: Bundle, entry: Resource, steps: Sequence[Step]) -> Outline:
+def outline(bundle: Bundle, entry: Resource, steps: Sequence[LocalStep]) -> Outline:
     """Return the parts of the manifests that a run of `entry` cannot change once it has started."""
     queue_names = {step.target[0] for step in steps if step.target}
     queues = [

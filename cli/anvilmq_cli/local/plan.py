@@ -21,7 +21,7 @@ from anvilmq_common.install import needs_extra
 from anvilmq_local import bundle as bundles
 from anvilmq_local import preflight, steps
 from anvilmq_local.bundle import Bundle, Resource
-from anvilmq_local.steps import DefinedHandler, Step, Target
+from anvilmq_local.steps import DefinedHandler, LocalStep, Target
 from anvilmq_local.stubs import Stub, Stubs
 from anvilmq_manifests import pod_checks
 from anvilmq_manifests.resources import WORKER_POOL
@@ -40,7 +40,7 @@ class Plan(NamedTuple):
     """
 
     bundle: Bundle
-    steps: Sequence[Step]
+    steps: Sequence[LocalStep]
     handlers: dict[Target, DefinedHandler]
     real: Sequence[DefinedHandler]
     stubs: Stubs
@@ -56,7 +56,7 @@ class Plan(NamedTuple):
         return any(defined.handler.pod is not None for defined in self.real)
 
     @property
-    def worker_steps(self) -> list[Step]:
+    def worker_steps(self) -> list[LocalStep]:
         """The steps that need the user's own worker, because the manifests define no pod or HTTP
         request for them.
         """
@@ -91,7 +91,11 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
 
 
 def build(
-    bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags, *, runs_any_template: bool = False
+    bundle: Bundle,
+    runnable: Sequence[LocalStep],
+    flags: LocalFlags,
+    *,
+    runs_any_template: bool = False,
 ) -> Plan:
     """Return the plan for the `runnable` steps, after checking that they can run on this machine.
 
@@ -154,7 +158,7 @@ def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal
         )
 
 
-def _stubs(flags: LocalFlags, runnable: Sequence[Step], *, runs_any_template: bool) -> Stubs:
+def _stubs(flags: LocalFlags, runnable: Sequence[LocalStep], *, runs_any_template: bool) -> Stubs:
     """Build the stubs from --stub and --fail. Raises UsageError if a result is not JSON or a
     pattern matches no job.
     """

@@ -190,7 +190,7 @@ def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
     return "\n".join(lines)
 
 
-def _timeline_text(entries: list[timeline.Entry], now_ms: int) -> str:
+def _timeline_text(entries: list[timeline.TimelineRow], now_ms: int) -> str:
     """Format a timeline as aligned columns: the time since its start, what happened, its status and
     its duration.
     """
@@ -208,7 +208,7 @@ def _timeline_text(entries: list[timeline.Entry], now_ms: int) -> str:
     return "\n".join("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows)
 
 
-def _timeline_detail(entry: timeline.Entry, now_ms: int) -> str:
+def _timeline_detail(entry: timeline.TimelineRow, now_ms: int) -> str:
     text = (
         proto_values.error_text(entry.error)
         if entry.error

@@ -1,4 +1,4 @@
-"""Prints the verdicts of the `lint` commands, and chooses their exit code."""
+"""Prints the results of the `lint` commands, and chooses their exit code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from anvilmq_cli import exits
 from anvilmq_cli.output.terminal import Terminal
 
 
-class Verdict(NamedTuple):
+class LintResult(NamedTuple):
     """The outcome for one document.
 
     Attributes:
@@ -28,21 +28,21 @@ class Verdict(NamedTuple):
         return self.problem is None and not self.warnings and not self.has_file_warning
 
 
-def print_verdicts(terminal: Terminal, verdicts: Sequence[Verdict]) -> None:
+def print_results(terminal: Terminal, results: Sequence[LintResult]) -> None:
     """Print each document's error, its warnings, or "ok"."""
-    for verdict in verdicts:
-        if verdict.problem is not None:
-            terminal.error(f"error: {verdict.where}: {verdict.problem}")
-        if verdict.is_ok:
-            terminal.out(f"{verdict.where}: ok")
-        for warning in verdict.warnings:
-            terminal.out(f"{verdict.where}: warning: {warning}")
+    for result in results:
+        if result.problem is not None:
+            terminal.error(f"error: {result.where}: {result.problem}")
+        if result.is_ok:
+            terminal.out(f"{result.where}: ok")
+        for warning in result.warnings:
+            terminal.out(f"{result.where}: warning: {warning}")
 
 
-def exit_code(verdicts: Sequence[Verdict], *, strict: bool) -> int:
+def exit_code(results: Sequence[LintResult], *, strict: bool) -> int:
     """Return FAILED for any error, and with `strict` also for any warning."""
     if strict:
-        has_passed = all(verdict.is_ok for verdict in verdicts)
+        has_passed = all(result.is_ok for result in results)
     else:
-        has_passed = all(verdict.problem is None for verdict in verdicts)
+        has_passed = all(result.problem is None for result in results)
     return exits.SUCCESS if has_passed else exits.FAILED

@@ -5,12 +5,12 @@ from __future__ import annotations
 import difflib
 from collections import defaultdict
 
-from anvilmq_cli.input.documents import Entry
+from anvilmq_cli.input.documents import ParsedDocument
 from anvilmq_manifests import dependencies
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
 
-def find_cycles(entries: list[Entry[Scheduler]]) -> dict[str, str]:
+def find_cycles(entries: list[ParsedDocument[Scheduler]]) -> dict[str, str]:
     """Return an error for one schedule of each cycle, by its location."""
     problems = {}
     for schedulers in _by_namespace(entries):
@@ -23,7 +23,7 @@ def find_cycles(entries: list[Entry[Scheduler]]) -> dict[str, str]:
     return problems
 
 
-def find_unknown_names(entries: list[Entry[Scheduler]]) -> dict[str, list[str]]:
+def find_unknown_names(entries: list[ParsedDocument[Scheduler]]) -> dict[str, list[str]]:
     """Return a warning for each name in `after` that no file defines, by its location."""
     warnings = defaultdict(list)
     for schedulers in _by_namespace(entries):
@@ -39,9 +39,9 @@ def find_unknown_names(entries: list[Entry[Scheduler]]) -> dict[str, list[str]]:
 
 
 def _by_namespace(
-    entries: list[Entry[Scheduler]],
-) -> list[dict[str, tuple[Entry[Scheduler], Scheduler]]]:
-    groups = defaultdict[str, dict[str, tuple[Entry[Scheduler], Scheduler]]](dict)
+    entries: list[ParsedDocument[Scheduler]],
+) -> list[dict[str, tuple[ParsedDocument[Scheduler], Scheduler]]]:
+    groups = defaultdict[str, dict[str, tuple[ParsedDocument[Scheduler], Scheduler]]](dict)
     for entry in entries:
         if isinstance(entry.value, Scheduler):
             groups[entry.namespace][entry.value.name] = (entry, entry.value)
@@ -52,5 +52,5 @@ def _names(scheduler: Scheduler) -> list[str]:
     return [dependency.scheduler for dependency in scheduler.spec.after]
 
 
-def _field(entry: Entry[Scheduler]) -> str:
+def _field(entry: ParsedDocument[Scheduler]) -> str:
     return "spec.after" if "spec" in entry.document else "after"

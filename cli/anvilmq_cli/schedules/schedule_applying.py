@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from anvilmq import errors
 from anvilmq_cli.calls import applying
 from anvilmq_cli.input import documents, pool_lint, queue_lint, run_lint
-from anvilmq_cli.input.documents import Entry
+from anvilmq_cli.input.documents import ParsedDocument
 from anvilmq_cli.output import lint_report
-from anvilmq_cli.output.lint_report import Verdict
+from anvilmq_cli.output.lint_report import LintResult
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.schedules import dependency_lint, schedule_files, views
 from anvilmq_manifests import dependencies, validation
@@ -66,12 +66,14 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
     return await applying.apply(cli, entries, view, upsert, dry_run=dry_run, at_once=at_once)
 
 
-def _after_by_name(entries: list[Entry[pb.Scheduler]]) -> dict[str, list[str]]:
+def _after_by_name(entries: list[ParsedDocument[pb.Scheduler]]) -> dict[str, list[str]]:
     schedulers = [entry.value for entry in entries if isinstance(entry.value, pb.Scheduler)]
     return {one.name: [other.scheduler for other in one.spec.after] for one in schedulers}
 
 
-def _in_dependency_order(entries: list[Entry[pb.Scheduler]]) -> list[Entry[pb.Scheduler]]:
+def _in_dependency_order(
+    entries: list[ParsedDocument[pb.Scheduler]],
+) -> list[ParsedDocument[pb.Scheduler]]:
     """Put each schedule after those that it waits for, and make a cycle an error."""
     cycles = dependency_lint.find_cycles(entries)
     if cycles:
@@ -114,7 +116,7 @@ async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int
     """
     all_entries = _entries(cli, files, for_lint=True)
     entries = documents.skip_other_resources(all_entries, "JobScheduler", cli.terminal)
-    entries, pool_verdicts = pool_lint.check_pools(entries)
+    entries, pool_results = pool_lint.check_pools(entries)
     problems = {
         entry.where: str(entry.value) for entry in entries if isinstance(entry.value, ManifestError)
     }
@@ -134,24 +136,24 @@ async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int
             warnings.setdefault(where, []).extend(messages)
     problems = dependency_lint.find_cycles(entries) | problems
     templates = schedule_files.template_outlines(entry.document for entry in all_entries)
-    verdicts = []
+    results = []
     for entry in entries:
         problem = problems.get(entry.where)
         messages = warnings.get(entry.where, [])
         if problem is None:
             messages = [*messages, *schedule_files.warnings(entry.document, templates)]
         has_file_warning = entry.has_file_warning or not is_checked
-        verdicts.append(Verdict(entry.where, problem, messages, has_file_warning))
-    verdicts += pool_verdicts
-    verdicts += queue_lint.check_queues(all_entries)
-    verdicts += run_lint.check_runs(all_entries)
-    _print_report(cli, verdicts)
-    return lint_report.exit_code(verdicts, strict=strict)
+        results.append(LintResult(entry.where, problem, messages, has_file_warning))
+    results += pool_results
+    results += queue_lint.check_queues(all_entries)
+    results += run_lint.check_runs(all_entries)
+    _print_report(cli, results)
+    return lint_report.exit_code(results, strict=strict)
 
 
 def _check_offline(
     cli: Cli,
-    entries: list[Entry[pb.Scheduler]],
+    entries: list[ParsedDocument[pb.Scheduler]],
     problems: dict[str, str],
     warnings: dict[str, list[str]],
 ) -> bool:
@@ -180,7 +182,7 @@ def _check_offline(
 async def _check_on_server(
     cli: Cli,
     admin: Admin,
-    entry: Entry[pb.Scheduler],
+    entry: ParsedDocument[pb.Scheduler],
     scheduler: pb.Scheduler,
     names: Collection[str],
     problems: dict[str, str],
@@ -229,22 +231,24 @@ def _print_warnings(cli: Cli, response: pb.UpsertSchedulerResponse) -> None:
         cli.terminal.error(f"warning: {warning}")
 
 
-def _print_report(cli: Cli, verdicts: list[Verdict]) -> None:
+def _print_report(cli: Cli, results: list[LintResult]) -> None:
     if cli.printer.format.is_table:
-        lint_report.print_verdicts(cli.terminal, verdicts)
+        lint_report.print_results(cli.terminal, results)
         return
     items = [
         {
-            "where": verdict.where,
-            "problem": verdict.problem or "",
-            "warnings": list(verdict.warnings),
+            "where": result.where,
+            "problem": result.problem or "",
+            "warnings": list(result.warnings),
         }
-        for verdict in verdicts
+        for result in results
     ]
     cli.printer.value({"items": items})
 
 
-def _entries(cli: Cli, files: list[str], *, for_lint: bool = False) -> list[Entry[pb.Scheduler]]:
+def _entries(
+    cli: Cli, files: list[str], *, for_lint: bool = False
+) -> list[ParsedDocument[pb.Scheduler]]:
     entries = documents.read(
         files, cli.terminal, schedule_files.to_scheduler, skim_foreign=for_lint
     )

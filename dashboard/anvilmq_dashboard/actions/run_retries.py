@@ -24,7 +24,7 @@ _RETRYABLE: Final = (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED)
 
 
 @dataclass
-class Run:
+class SelectedRun:
     """A selected run, which is a flow or a scheduler's single job.
 
     Attributes:
@@ -69,20 +69,22 @@ async def perform(context: Context) -> Response:
     )
 
 
-async def _load(context: Context, job_id: str) -> Run:
+async def _load(context: Context, job_id: str) -> SelectedRun:
     try:
         job = await jobs.load(context, job_id)
     except (errors.NotFound, errors.PermissionDenied) as error:
-        return Run(job_id, problem=error.message)
+        return SelectedRun(job_id, problem=error.message)
     if not context.can("admin", job.queue):
-        return Run(job_id, job, problem=f"a retry needs the admin scope on queue {job.queue}")
+        return SelectedRun(
+            job_id, job, problem=f"a retry needs the admin scope on queue {job.queue}"
+        )
     if job.state not in _RETRYABLE:
         # Someone may have retried it since the list was shown, and a completed job would run again.
-        return Run(job_id, job, problem="it is no longer failed or cancelled")
-    return Run(job_id, job)
+        return SelectedRun(job_id, job, problem="it is no longer failed or cancelled")
+    return SelectedRun(job_id, job)
 
 
-async def _propose(context: Context, run: Run, *, is_alone: bool) -> None:
+async def _propose(context: Context, run: SelectedRun, *, is_alone: bool) -> None:
     """Record the plan or its error in the run, so that one error does not hide others."""
     job = run.job
     if job is None or run.problem:
@@ -103,7 +105,7 @@ async def _propose(context: Context, run: Run, *, is_alone: bool) -> None:
         run.problem = error.message
 
 
-async def _retry(run: Run) -> None:
+async def _retry(run: SelectedRun) -> None:
     if run.proposal is None:
         return
     try:

@@ -93,8 +93,10 @@ class Calendar:
         self._days: dict[date, Day] = {}
         for message in sorted(days, key=lambda message: message.date):
             counts = {outcome: getattr(message, outcome) for outcome in OUTCOMES}
-            verdict = message.needs_attention if message.HasField("needs_attention") else None
-            day = Day(date.fromisoformat(message.date), _without_zeros(counts), verdict)
+            needs_attention = (
+                message.needs_attention if message.HasField("needs_attention") else None
+            )
+            day = Day(date.fromisoformat(message.date), _without_zeros(counts), needs_attention)
             if day.counts:
                 self._days[day.date] = day
 

@@ -21,7 +21,7 @@ _GO_SYMLINK: Final = 1 << 27
 """The API reports a file's type in the bits of Go's FileMode."""
 
 
-class Entry(NamedTuple):
+class ArchiveMember(NamedTuple):
     """A file or a symbolic link to upload, or else a directory. Its owner is root."""
 
     mode: int
@@ -30,7 +30,7 @@ class Entry(NamedTuple):
     link_target: str | None = None
 
 
-def _pack(entries: Mapping[str, Entry]) -> bytes:
+def _pack(entries: Mapping[str, ArchiveMember]) -> bytes:
     """Return a tar archive of files and directories, which are given by their paths."""
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as writer:
@@ -60,7 +60,7 @@ class Files:
         self._engine = engine
         self._id = container_id
 
-    async def upload(self, directory: str, entries: Mapping[str, Entry]) -> None:
+    async def upload(self, directory: str, entries: Mapping[str, ArchiveMember]) -> None:
         """Create or replace entries below a directory. A parent must be listed before its
         children.
         """

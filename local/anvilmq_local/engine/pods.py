@@ -18,7 +18,7 @@ from anvilmq.outcomes import HandlerFailed
 from anvilmq_local import kubelet, preflight, required_data
 from anvilmq_local.bundle import Bundle
 from anvilmq_local.engine import connection, container_config, containers, ownership, volumes
-from anvilmq_local.engine.archives import Entry, Files
+from anvilmq_local.engine.archives import ArchiveMember, Files
 from anvilmq_local.engine.connection import Engine, EngineError
 from anvilmq_local.engine.container_config import Network
 from anvilmq_local.engine.containers import Container
@@ -384,7 +384,7 @@ class _Pod:
                 )
                 if self._engine.is_podman and container_config.needs_writable_root(config):
                     # Change the mode of / from Podman's 0555 to the 0755 that it has in a cluster.
-                    await Files(self._engine, container_id).upload("/", {".": Entry(0o755)})
+                    await Files(self._engine, container_id).upload("/", {".": ArchiveMember(0o755)})
                 writes_to = pod_volumes.writable_sources(container)
                 if not container_config.runs_as_root(config):
                     await self._warn_of_unwritable_directories(container, writes_to)

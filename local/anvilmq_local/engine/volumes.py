@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from anvilmq.outcomes import HandlerFailed
 from anvilmq_local import kubelet
 from anvilmq_local.bundle import Bundle
-from anvilmq_local.engine.archives import Entry, Files
+from anvilmq_local.engine.archives import ArchiveMember, Files
 from anvilmq_local.engine.container_config import Mount
 from anvilmq_local.engine.workspaces import Volume
 from anvilmq_local.pod_output import MAX_MESSAGE_BYTES
@@ -48,7 +48,7 @@ class _Directory(NamedTuple):
 
     source: str
     api_path: str | None
-    new_subdirectory: Entry
+    new_subdirectory: ArchiveMember
     is_read_only: bool = False
     volume: Volume | None = None
     has_data_link: bool = False
@@ -83,9 +83,13 @@ class PodVolumes:
         them. Raises Unresolved.
         """
         # Other users of the container engine's host must not reach the Secrets below `pod`.
-        entries = {"pod": Entry(0o700), "pod/volumes": Entry(0o755), "pod/messages": Entry(0o755)}
+        entries = {
+            "pod": ArchiveMember(0o700),
+            "pod/volumes": ArchiveMember(0o755),
+            "pod/messages": ArchiveMember(0o755),
+        }
         for _, container in pod_checks.containers(self._pod):
-            entries[f"pod/messages/{container['name']}"] = Entry(0o666, content=b"")
+            entries[f"pod/messages/{container['name']}"] = ArchiveMember(0o666, content=b"")
         for volume in self._pod["spec"]["volumes"]:
             name = volume["name"]
             if name == WORKSPACE_VOLUME and workspace is not None:
@@ -95,7 +99,7 @@ class PodVolumes:
                 self._directories[name] = _Directory(
                     source=str(host_volumes[name]),
                     api_path=None,
-                    new_subdirectory=Entry(0o755),
+                    new_subdirectory=ArchiveMember(0o755),
                     is_read_only=is_read_only,
                 )
             else:
@@ -104,7 +108,7 @@ class PodVolumes:
 
     def _add_own_volume(
         self, name: str, files: Mapping[str, kubelet.File] | None
-    ) -> dict[str, Entry]:
+    ) -> dict[str, ArchiveMember]:
         """Register a directory in the pod's own volume, and return the entries to upload for it.
 
         `files` holds the read-only contents of a Secret, ConfigMap or downward API volume. None
@@ -126,13 +130,13 @@ class PodVolumes:
         return entries
 
     def _linked_files(
-        self, path: str, files: Mapping[str, kubelet.File], directory: Entry
-    ) -> dict[str, Entry]:
+        self, path: str, files: Mapping[str, kubelet.File], directory: ArchiveMember
+    ) -> dict[str, ArchiveMember]:
         """Return the entries of a volume in the kubelet's layout, with a link for each top name."""
         data_path = f"{path}/{_DATA_DIRECTORY}"
         entries = {
             data_path: directory,
-            f"{path}/{_DATA_LINK}": Entry(0o777, link_target=_DATA_DIRECTORY),
+            f"{path}/{_DATA_LINK}": ArchiveMember(0o777, link_target=_DATA_DIRECTORY),
         }
         for relative, file in files.items():
             file_path = PurePosixPath(relative)
@@ -141,9 +145,11 @@ class PodVolumes:
                 entries[f"{data_path}/{parent}"] = directory
             # As in Kubernetes, an fsGroup makes the file readable by its owner and that group.
             mode = file.mode if self._fs_group is None else file.mode | 0o440
-            entries[f"{data_path}/{file_path}"] = Entry(mode, directory.group, file.content)
+            entries[f"{data_path}/{file_path}"] = ArchiveMember(mode, directory.group, file.content)
             top_name = relative.removeprefix("./").partition("/")[0]
-            entries[f"{path}/{top_name}"] = Entry(0o777, link_target=f"{_DATA_LINK}/{top_name}")
+            entries[f"{path}/{top_name}"] = ArchiveMember(
+                0o777, link_target=f"{_DATA_LINK}/{top_name}"
+            )
         return entries
 
     async def _add_workspace(self, workspace: Volume) -> None:
@@ -171,11 +177,15 @@ class PodVolumes:
                     await self._files.upload(WORKSPACE_MOUNT, {WORKSPACE_FILES: top})
                 workspace.groups.add(self._fs_group)
 
-    def _directory_entry(self, mode: int) -> Entry:
+    def _directory_entry(self, mode: int) -> ArchiveMember:
         """Return a directory entry with this mode. With an fsGroup, it is also setgid and writable
         by that group.
         """
-        return Entry(mode) if self._fs_group is None else Entry(mode | _SET_GROUP, self._fs_group)
+        return (
+            ArchiveMember(mode)
+            if self._fs_group is None
+            else ArchiveMember(mode | _SET_GROUP, self._fs_group)
+        )
 
     def sub_path_sources(self, container: Fields) -> set[str]:
         """Return the paths, on the engine's machine, of the changeable volumes that a container

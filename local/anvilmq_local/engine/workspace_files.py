@@ -13,7 +13,7 @@ from typing import Final
 
 from anvilmq_local import exporting, fixtures, kubelet
 from anvilmq_local.engine import connection, ownership
-from anvilmq_local.engine.archives import Entry, Files
+from anvilmq_local.engine.archives import ArchiveMember, Files
 from anvilmq_local.engine.connection import Engine
 from anvilmq_local.engine.images import Image
 from anvilmq_local.engine.ownership import Owner
@@ -119,9 +119,11 @@ class WorkspaceFiles:
             await ownership.remove_container(engine, container_id, may_be_running=may_run)
 
 
-def _batches(pending: Sequence[Fixture], fs_group: int | None) -> Iterator[dict[str, Entry]]:
+def _batches(
+    pending: Sequence[Fixture], fs_group: int | None
+) -> Iterator[dict[str, ArchiveMember]]:
     """Read the files, and yield them in groups that fit in memory. Raises Unresolved."""
-    batch: dict[str, Entry] = {}
+    batch: dict[str, ArchiveMember] = {}
     size = 0
     for fixture in pending:
         try:
@@ -139,13 +141,13 @@ def _batches(pending: Sequence[Fixture], fs_group: int | None) -> Iterator[dict[
         yield batch
 
 
-def _entry(fixture: Fixture, fs_group: int | None) -> Entry:
+def _entry(fixture: Fixture, fs_group: int | None) -> ArchiveMember:
     """Return an entry that every user can read. As in Kubernetes, an fsGroup can also write it."""
     if stat.S_ISLNK(fixture.mode):
-        return Entry(0o777, link_target=str(fixture.path.readlink()))
+        return ArchiveMember(0o777, link_target=str(fixture.path.readlink()))
     if stat.S_ISDIR(fixture.mode):
-        return Entry(0o755) if fs_group is None else Entry(0o2775, fs_group)
+        return ArchiveMember(0o755) if fs_group is None else ArchiveMember(0o2775, fs_group)
     mode = stat.S_IMODE(fixtures.copied_mode(fixture.mode))
     if fs_group is not None:
         mode |= stat.S_IWGRP
-    return Entry(mode, fs_group or 0, fixture.path.read_bytes())
+    return ArchiveMember(mode, fs_group or 0, fixture.path.read_bytes())

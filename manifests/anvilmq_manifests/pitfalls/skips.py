@@ -118,7 +118,7 @@ def _may_lack_result(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Link
         names |= dependents
 
 
-def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.Links:
+def _links(step: specs.StepSpec, pod_values: Mapping[str, str] | None) -> bypasses.Links:
     """Summarize how a step depends on others, through `dependsOn`, its condition and its input.
 
     `pod_values` holds the references in the step's pod, or is None if there are none.
@@ -134,7 +134,9 @@ def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.L
     )
 
 
-def _input_references(step: specs.Step, pod_values: Mapping[str, str] | None) -> list[Reference]:
+def _input_references(
+    step: specs.StepSpec, pod_values: Mapping[str, str] | None
+) -> list[Reference]:
     """Return the references to other steps in a step's data, template params, `forEach` and pod.
 
     `pod_values` has the pod's references as its values, in the form in which they are sent to the

@@ -65,7 +65,7 @@ def _remedy(name: str, other: str, declared: Mapping[str, list[str] | None]) -> 
     return None
 
 
-def _passes_workspace_on(step: specs.Step, templates: Mapping[str, Outline]) -> bool:
+def _passes_workspace_on(step: specs.StepSpec, templates: Mapping[str, Outline]) -> bool:
     """Return whether a step runs a template that is known to mount the same volume."""
     if step.template is None or step.template.name not in templates:
         return False
@@ -73,5 +73,5 @@ def _passes_workspace_on(step: specs.Step, templates: Mapping[str, Outline]) -> 
     return workspace is not None and not workspace.get("private")
 
 
-def _mounts_workspace(step: specs.Step) -> bool:
+def _mounts_workspace(step: specs.StepSpec) -> bool:
     return step.job is not None and step.job.pod is not None and step.job.workspace is not False

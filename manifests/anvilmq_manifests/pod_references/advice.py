@@ -188,7 +188,7 @@ def _unsupported_field_remedy(string: PodString) -> str:
 
 
 def inherited_skip(
-    reference: str, step: specs.Step, spec: specs.TemplateSpec, where: str
+    reference: str, step: specs.StepSpec, spec: specs.TemplateSpec, where: str
 ) -> Iterator[str]:
     """Warn if a step that handles failure inherits a `$(steps.NAME.result)` from podDefaults.
 

@@ -86,7 +86,7 @@ def plan(spec: specs.TemplateSpec) -> Plan:
 
 def _plan_step(
     field: str,
-    step: specs.Step,
+    step: specs.StepSpec,
     spec: specs.TemplateSpec,
     outline: Outline,
     dependencies: Mapping[str, set[str]],
@@ -158,14 +158,14 @@ def data_of(job: specs.JobTemplate) -> Any:
         return None
 
 
-def steps_with_used_results(spec: specs.TemplateSpec | specs.Step) -> set[str]:
+def steps_with_used_results(spec: specs.TemplateSpec | specs.StepSpec) -> set[str]:
     """Return the steps whose results a template or a step refers to anywhere."""
     texts = (text for _, text in strings.with_fields(msgspec.to_builtins(spec)))
     parsed = (grammar.parse_if_valid(name) for text in texts for name in grammar.names_in(text))
     return {reference.step for reference in parsed if reference and reference.part == "result"}
 
 
-def _dependencies(step: specs.Step) -> set[str]:
+def _dependencies(step: specs.StepSpec) -> set[str]:
     """Return the steps that a step lists in `dependsOn`, or refers to outside its pod."""
     data = data_of(step.job) if step.job else None
     for_each = step.for_each or None  # Turn msgspec.UNSET into None, which JSON can encode.
@@ -176,7 +176,7 @@ def _dependencies(step: specs.Step) -> set[str]:
 
 def _obstacle(
     reference: str,
-    step: specs.Step,
+    step: specs.StepSpec,
     spec: specs.TemplateSpec,
     outline: Outline,
     dependencies: Mapping[str, set[str]],
@@ -223,7 +223,7 @@ def _parameter_problem(name: str, spec: specs.TemplateSpec) -> str:
 
 
 def _graph_problem(
-    name: str, step: specs.Step, outline: Outline, dependencies: Mapping[str, set[str]]
+    name: str, step: specs.StepSpec, outline: Outline, dependencies: Mapping[str, set[str]]
 ) -> str:
     """Return why a step's place in the graph keeps it from using `$(name)`, or "" if it can use it.
 

@@ -17,7 +17,7 @@ _KINDS: Final = {
 _INBOX: Final = (types.CHECKPOINT_KIND_SIGNAL, types.CHECKPOINT_KIND_MESSAGE)
 
 
-class Entry(NamedTuple):
+class TimelineRow(NamedTuple):
     """One row of a timeline.
 
     Attributes:
@@ -47,7 +47,7 @@ class Entry(NamedTuple):
         return self.source.value if self.source.content_type else b""
 
 
-def of_job(job: types.Job, now_ms: int) -> list[Entry]:
+def of_job(job: types.Job, now_ms: int) -> list[TimelineRow]:
     """Return the job's timeline, ordered by start time."""
     tries = {stored.name: stored.tries for stored in job.checkpoints if stored.tries}
     entries = [
@@ -58,7 +58,7 @@ def of_job(job: types.Job, now_ms: int) -> list[Entry]:
 
 def _entries(
     job: types.Job, stored: types.Checkpoint, tries: dict[str, int], now_ms: int
-) -> Iterator[Entry]:
+) -> Iterator[TimelineRow]:
     kind = _KINDS.get(stored.kind) or proto_values.enum_name(types.CheckpointKind, stored.kind)
     status = proto_values.enum_name(types.CheckpointStatus, stored.status).replace("_", " ")
     started_at_ms, error = (
@@ -66,7 +66,7 @@ def _entries(
         stored.error if stored.HasField("error") else None,
     )
     duration_ms = stored.ended_at_ms - started_at_ms if stored.ended_at_ms else None
-    entry = Entry(kind, stored.name, status, started_at_ms, duration_ms, "", 0, error, stored)
+    entry = TimelineRow(kind, stored.name, status, started_at_ms, duration_ms, "", 0, error, stored)
     if stored.kind == types.CHECKPOINT_KIND_STEP:
         yield entry._replace(note=f"try {tries[stored.name] + 1}" if stored.name in tries else "")
     elif stored.kind == types.CHECKPOINT_KIND_STEP_FAILURE:
@@ -104,7 +104,7 @@ def _entries(
             yield entry
 
 
-def _tries(step: Entry, *, is_waiting: bool) -> Iterator[Entry]:
+def _tries(step: TimelineRow, *, is_waiting: bool) -> Iterator[TimelineRow]:
     """Yield an entry for each failed try of a step. `is_waiting` means that a retry is pending."""
     stored = step.source
     # The checkpoint counts every try, but may list only the latest ones.

@@ -15,8 +15,8 @@ from anvilmq_operator import model
 from anvilmq_operator.clients import runs
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.notices import notice_bodies
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, queue_service_pb2, types_pb2
 
@@ -32,13 +32,13 @@ class StuckRun(NamedTuple):
     """A run with a job that has no worker, or that its worker reports as blocked."""
 
     flow_id: str
-    cause: Verdict
+    cause: Diagnosis
     job: types_pb2.Job
 
 
 async def describe(
     brokers: Brokers, namespace: str, run_ids: Iterable[str]
-) -> dict[str, notice_bodies.Run]:
+) -> dict[str, notice_bodies.RunDetails]:
     """Fetch the details of runs for a notice, by ID. Runs that no longer exist are left out.
 
     A notice must not wait for a broker, so any other error ends the loop with the runs that were
@@ -55,7 +55,7 @@ async def describe(
     return described
 
 
-async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bodies.Run:
+async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bodies.RunDetails:
     """Describe a run, which is either a single job or a flow. A flow has the ID of its root job."""
     job = await _get_job(brokers, namespace, run_id)
     if not job.flow_id:

@@ -9,8 +9,8 @@ from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.plan import blockers
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.runs import steps
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, types_pb2
 
 MAX_SUSPECTS: Final = 10
@@ -27,7 +27,7 @@ class Inspection(NamedTuple):
     """
 
     is_finished: bool
-    blocker: Verdict | None = None
+    blocker: Diagnosis | None = None
     slot_wait: str = ""
     queue: str = ""
 

@@ -16,7 +16,7 @@ import msgspec
 from anvilmq_manifests import workspaces
 from anvilmq_manifests.definitions import spec_hash
 from anvilmq_operator import conditions, model
-from anvilmq_operator.plan import blockers, deadlines, verdicts, view
+from anvilmq_operator.plan import blockers, deadlines, diagnoses, view
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_operator.plan.definitions.definition import Rejection, Stored, runs_healthy
 from anvilmq_operator.plan.runs import policy, records, run
@@ -26,7 +26,7 @@ from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import flow_service_pb2
 
 
-class Entry(msgspec.Struct, frozen=True):
+class ResourceSummary(msgspec.Struct, frozen=True):
     """Immutable summary of a definition or FlowRun.
 
     Attributes:
@@ -90,7 +90,7 @@ class PollResult(msgspec.Struct, frozen=True):
 
     id: str
     summary: flow_service_pb2.FlowSummary | None
-    error: verdicts.Verdict | None = None
+    error: diagnoses.Diagnosis | None = None
     blocker: str = ""
     steps: list[dict[str, Any]] | None = None
     warnings: list[str] | None = None
@@ -140,7 +140,7 @@ class Registry:
     """Cached state, indexed by resource key or by namespace."""
 
     def __init__(self) -> None:
-        self.entries: dict[model.Key, Entry] = {}
+        self.entries: dict[model.Key, ResourceSummary] = {}
         self.brokers: dict[str, BrokerView] = {}
         self.templates: dict[tuple[str, str], TemplateView] = {}
         self.outlines: defaultdict[str, dict[str, workspaces.Outline]] = defaultdict(dict)
@@ -275,7 +275,7 @@ class Registry:
             self._forget_stored(namespace)
         return known
 
-    def is_being_sent(self, entry: Entry, stored: Stored | None) -> bool:
+    def is_being_sent(self, entry: ResourceSummary, stored: Stored | None) -> bool:
         """Return whether the broker lacks a definition that it will get without a user's help."""
         namespace = entry.key.namespace
         if entry.deleting or entry.paused or entry.is_stalled or entry.reason in NEEDS_NEWER_BROKER:
@@ -301,7 +301,7 @@ class Registry:
         self.brokers[namespace] = BrokerView(BrokerState.MISSING, missing_cause=missing_cause)
         return True
 
-    def is_rejected(self, entry: Entry) -> bool:
+    def is_rejected(self, entry: ResourceSummary) -> bool:
         """Return whether the current broker version permanently rejected this generation and the
         status shows it.
         """
@@ -327,7 +327,9 @@ class Registry:
             hazard = self._hold_hazard(key) or self._cronjob_hazard(key)
         return msgspec.structs.replace(stored, hazard=hazard)
 
-    def _handler_hazard(self, key: model.Key, scheduler: Entry) -> verdicts.Verdict | None:
+    def _handler_hazard(
+        self, key: model.Key, scheduler: ResourceSummary
+    ) -> diagnoses.Diagnosis | None:
         """Return why a scheduler's pod or HTTP handlers cannot run, or None if nothing is known."""
         # A scheduler that runs a FlowTemplate uses that template's handlers.
         owner_key = key
@@ -336,7 +338,7 @@ class Registry:
         denial = self.dry_run(owner_key).denial
         if denial:
             # Kubernetes refused a dry run of the handlers' pods.
-            return verdicts.Verdict(Reason.POD_REFUSED, denial)
+            return diagnoses.Diagnosis(Reason.POD_REFUSED, denial)
         # The handlers run in the operator's own WorkerPool.
         pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
         if pool is None or pool.reason != Reason.WORKER_FAILED:
@@ -344,21 +346,21 @@ class Registry:
         owner = self.entries.get(owner_key, scheduler)
         return blockers.no_runner(pool.message) if owner.has_handlers else None
 
-    def _hold_hazard(self, key: model.Key) -> verdicts.Verdict | None:
+    def _hold_hazard(self, key: model.Key) -> diagnoses.Diagnosis | None:
         """Return a warning if the broker is on hold. No tick fires then, so no run can show it."""
         broker = self.brokers.get(key.namespace)
         if broker is None or not broker.is_on_hold:
             return None
-        return verdicts.Verdict(Reason.RUN_BLOCKED, blockers.RESTORE_HELD)
+        return diagnoses.Diagnosis(Reason.RUN_BLOCKED, blockers.RESTORE_HELD)
 
-    def _cronjob_hazard(self, key: model.Key) -> verdicts.Verdict | None:
+    def _cronjob_hazard(self, key: model.Key) -> diagnoses.Diagnosis | None:
         """Return a warning if a CronJob that is not suspended has the same name as a scheduler."""
         if key.name not in self.active_cronjobs.get(key.namespace, ()):
             return None
         message = (
             f"CronJob {key.name} is active too, so the work may run twice; suspend or delete it"
         )
-        return verdicts.Verdict(Reason.CRON_JOB_ACTIVE, message)
+        return diagnoses.Diagnosis(Reason.CRON_JOB_ACTIVE, message)
 
     def namespaces(self) -> set[str]:
         """Return the namespaces that contain AnvilMQ resources."""
@@ -369,7 +371,7 @@ class Registry:
         }
         return with_broker | {key.namespace for key in self.entries}
 
-    def of(self, namespace: str, *kinds: str) -> Iterator[Entry]:
+    def of(self, namespace: str, *kinds: str) -> Iterator[ResourceSummary]:
         """Iterate over a namespace's entries, optionally filtered by kind."""
         return (
             entry
@@ -498,7 +500,7 @@ class Registry:
         return before != after
 
 
-def entry_of(resource: model.Resource) -> Entry:
+def entry_of(resource: model.Resource) -> ResourceSummary:
     """Build the cache entry for a resource."""
     if resource.key.kind == model.FLOW_RUN:
         main_condition = Condition.SUCCEEDED
@@ -516,7 +518,7 @@ def entry_of(resource: model.Resource) -> Entry:
     overdue_at_ms = 0  # This means never.
     if not resource.spec.get("suspend"):
         overdue_at_ms = conditions.parse_ms(resource.status.get("overdueTime")) or 0
-    return Entry(
+    return ResourceSummary(
         key=resource.key,
         uid=resource.uid,
         generation=resource.generation,
@@ -558,7 +560,7 @@ def entry_of(resource: model.Resource) -> Entry:
     )
 
 
-def has_drifted(entry: Entry, stored: Stored | None) -> bool:
+def has_drifted(entry: ResourceSummary, stored: Stored | None) -> bool:
     """Return whether an applied definition is missing from the broker, differs from the resource,
     or has yet to be claimed after a restore.
     """
@@ -570,7 +572,11 @@ def has_drifted(entry: Entry, stored: Stored | None) -> bool:
 
 
 def needs_work(
-    entry: Entry, stored: Stored | None, *, rejected: bool, undeclared: Collection[str] = ()
+    entry: ResourceSummary,
+    stored: Stored | None,
+    *,
+    rejected: bool,
+    undeclared: Collection[str] = (),
 ) -> bool:
     """Return whether a resync should reconcile this resource, given the broker's copy.
 
@@ -598,7 +604,7 @@ def needs_work(
     return True
 
 
-def has_new_health(entry: Entry, stored: Stored) -> bool:
+def has_new_health(entry: ResourceSummary, stored: Stored) -> bool:
     """Return whether a scheduler's RunsHealthy or Overdue condition is outdated."""
     if stored.health is None or stored.uid != entry.uid:
         return False
@@ -610,7 +616,7 @@ def has_new_health(entry: Entry, stored: Stored) -> bool:
     return not is_same or stored.health.overdue != entry.is_overdue
 
 
-def _has_new_runs(entry: Entry, stored: Stored, undeclared: Collection[str]) -> bool:
+def _has_new_runs(entry: ResourceSummary, stored: Stored, undeclared: Collection[str]) -> bool:
     if stored.last_run:
         return stored.last_run != entry.last_run and "lastRun" not in undeclared
     if entry.key.kind != model.JOB_SCHEDULER or stored.uid != entry.uid:
@@ -624,8 +630,8 @@ def _has_new_runs(entry: Entry, stored: Stored, undeclared: Collection[str]) -> 
     )
 
 
-def _has_same_problem(entry: Entry, stored: Stored) -> bool:
+def _has_same_problem(entry: ResourceSummary, stored: Stored) -> bool:
     """Return whether the broker's copy still has the problem that the status reports."""
-    problem = verdicts.from_problem(stored.problem_reason, stored.problem_message)
+    problem = diagnoses.from_problem(stored.problem_reason, stored.problem_message)
     same = (stored.uid, stored.spec_hash) == (entry.uid, entry.hash)
     return same and problem is not None and problem.reason == entry.reason

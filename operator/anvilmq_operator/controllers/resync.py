@@ -29,7 +29,12 @@ from anvilmq_operator.controllers.context import (
 )
 from anvilmq_operator.controllers.definitions import definition as definition_controller
 from anvilmq_operator.controllers.definitions import restored
-from anvilmq_operator.controllers.registry import Entry, has_drifted, has_new_health, needs_work
+from anvilmq_operator.controllers.registry import (
+    ResourceSummary,
+    has_drifted,
+    has_new_health,
+    needs_work,
+)
 from anvilmq_operator.controllers.runs import records
 from anvilmq_operator.controllers.schedulers import cronjobs
 from anvilmq_operator.definitions import TYPES, stored_name
@@ -201,7 +206,7 @@ class Resync:
             return False
         return True
 
-    def _queue_if_outdated(self, entry: Entry, stored: Stored | None) -> None:
+    def _queue_if_outdated(self, entry: ResourceSummary, stored: Stored | None) -> None:
         """Queue a resource if its status or the broker's copy of it, `stored`, needs an update.
 
         `entry` is the resource's cache entry from before `stored` was fetched.
@@ -299,7 +304,7 @@ class Resync:
             finished[key] = run_id
         return msgspec.structs.replace(stored, blocker=blocker, slot_wait=slot_wait)
 
-    def _queue_with_stored(self, entry: Entry, stored: Stored | None) -> None:
+    def _queue_with_stored(self, entry: ResourceSummary, stored: Stored | None) -> None:
         """Queue a resource, and keep the broker's copy of it, `stored`, for its reconciliation.
 
         If only its status needs updating, it is delayed to the next free time slot, which spaces
@@ -321,7 +326,7 @@ class Resync:
         self._next_write_s = max(self._next_write_s, now) + WRITE_EVERY_S
         return self._next_write_s - now
 
-    def _enqueue(self, entries: Iterable[Entry]) -> None:
+    def _enqueue(self, entries: Iterable[ResourceSummary]) -> None:
         for entry in entries:
             self._ctx.queue.add(entry.key)
 
@@ -513,7 +518,7 @@ def _pop_current_definition(
     return definitions.pop()
 
 
-def _needs_outage_update(scheduler: Entry, lost_node: str) -> bool:
+def _needs_outage_update(scheduler: ResourceSummary, lost_node: str) -> bool:
     """Return whether a scheduler whose broker is down has a missing or outdated outage message.
 
     `lost_node` names the broker's Kubernetes node if that node has stopped responding. Every
@@ -526,7 +531,7 @@ def _needs_outage_update(scheduler: Entry, lost_node: str) -> bool:
     return expected is not None and expected.message != scheduler.health_message
 
 
-def _is_newly_overdue(scheduler: Entry, now_ms: int) -> bool:
+def _is_newly_overdue(scheduler: ResourceSummary, now_ms: int) -> bool:
     """Return whether a scheduler's deadline for a success has passed unnoticed by its status."""
     has_deadline = scheduler.overdue_at_ms > 0
     if not has_deadline or scheduler.is_overdue:
@@ -534,7 +539,7 @@ def _is_newly_overdue(scheduler: Entry, now_ms: int) -> bool:
     return scheduler.overdue_at_ms <= now_ms
 
 
-def _is_waiting(entry: Entry) -> bool:
+def _is_waiting(entry: ResourceSummary) -> bool:
     """Return whether the resource is waiting to be sent to the broker."""
     if entry.key.kind == model.FLOW_RUN:
         return entry.is_open and not (entry.flow_id or entry.deleting or entry.paused)

@@ -7,7 +7,7 @@ from typing import Final
 
 from anvilmq.management import job_reasons
 from anvilmq.rpc import proto_values
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Reason
 from anvilmq_pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1 import flow_service_pb2
@@ -39,7 +39,7 @@ def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
     return [*waiting.values(), *active.values()]
 
 
-def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
+def of(job: types.Job, pooled: Collection[str] = ()) -> Diagnosis | None:
     """Return what blocks a job that was fetched with GetJob. Messages contain no times, so the
     status stays stable.
 
@@ -52,19 +52,19 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
         return no_worker(job.queue)
     # The steps of a wide flow wait for their share as a matter of course.
     if wait.share_holder_job_ids and not job.flow_id:
-        return Verdict(Reason.RUN_BLOCKED, job_reasons.explain_full_share(job))
+        return Diagnosis(Reason.RUN_BLOCKED, job_reasons.explain_full_share(job))
     if wait.reason == types.WAIT_REASON_RESTORE_HOLD:
-        return Verdict(Reason.RUN_BLOCKED, RESTORE_HELD)
+        return Diagnosis(Reason.RUN_BLOCKED, RESTORE_HELD)
     if wait.reason == types.WAIT_REASON_QUEUE_PAUSED:
-        return Verdict(Reason.RUN_BLOCKED, f"queue {job.queue} is paused; resume it")
+        return Diagnosis(Reason.RUN_BLOCKED, f"queue {job.queue} is paused; resume it")
     if wait.reason == types.WAIT_REASON_GROUP_PAUSED:
-        return Verdict(
+        return Diagnosis(
             Reason.RUN_BLOCKED,
             f"group {job.group_id} of queue {job.queue} is paused or halted; resume it",
         )
     if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
         message = f"job {job.name} waits for child {wait.holder_job_id}, which did not succeed; retry or remove the child"
-        return Verdict(Reason.RUN_BLOCKED, message)
+        return Diagnosis(Reason.RUN_BLOCKED, message)
     last = job.attempts[-1] if job.attempts else types.Attempt()
     if (
         job.state in _QUEUED
@@ -72,36 +72,36 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
         and _lacked_handler(last.error)
     ):
         message = f"a worker of queue {job.queue} has no handler for job {job.name}; add one or correct the job name"
-        return Verdict(Reason.NO_HANDLER, message)
+        return Diagnosis(Reason.NO_HANDLER, message)
     return None
 
 
-def reported(blocked: types.Blocked) -> Verdict:
+def reported(blocked: types.Blocked) -> Diagnosis:
     """Describe a running job that its worker reports as blocked."""
-    return Verdict(
+    return Diagnosis(
         Reason.RUN_BLOCKED, f"{job_reasons.describe_blocked(blocked)} (job {blocked.job_id})"
     )
 
 
-def no_runner(cause: str) -> Verdict:
+def no_runner(cause: str) -> Diagnosis:
     """Describe a waiting job whose handler belongs to the operator's own pool."""
     detail = f": {cause}" if cause else ""
-    return Verdict(
+    return Diagnosis(
         Reason.NO_WORKER,
         f"the runner is not ready (`kubectl describe workerpool {MANAGED_POOL}`){detail}",
     )
 
 
-def no_worker(queue: str) -> Verdict:
+def no_worker(queue: str) -> Diagnosis:
     """Describe a queue that has a ready job but no worker."""
-    return Verdict(
+    return Diagnosis(
         Reason.NO_WORKER, f"no worker serves queue {queue}; start one or correct the queue name"
     )
 
 
-def no_template(name: str) -> Verdict:
+def no_template(name: str) -> Diagnosis:
     """Describe a waiting step whose handler belongs to a template that does not exist."""
-    return Verdict(
+    return Diagnosis(
         Reason.NO_WORKER,
         f"FlowTemplate {name} does not exist, so its steps cannot start; apply it, or delete this FlowRun",
     )

@@ -12,8 +12,8 @@ from anvilmq.rpc.connection import versions
 from anvilmq_manifests.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.runs import missing_records
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import NEEDS_NEWER_BROKER, STALLED, Condition, Reason, Status
 
 _HOOK_ANNOTATIONS: Final = ("argocd.argoproj.io/hook", "helm.sh/hook")
@@ -50,7 +50,7 @@ class BrokerView(msgspec.Struct, frozen=True):
     """Since when it has been unready or unreachable, if it is."""
     is_restoring: bool = False
     """Whether a requested restore is waiting for it to start, or to get the definitions."""
-    missing_records: Verdict | None = None
+    missing_records: Diagnosis | None = None
     """Why its database may lack the records of FlowRuns that have already run."""
 
     def outage_ms(self, now_ms: int) -> int:
@@ -226,22 +226,22 @@ def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
     return None
 
 
-def too_old(broker: BrokerView, new_fields: Collection[str] = ()) -> Verdict | None:
+def too_old(broker: BrokerView, new_fields: Collection[str] = ()) -> Diagnosis | None:
     """Return why the broker is too old for a request with these new fields, or None."""
     problem = versions.problem(broker.version, new_fields)
     if not problem:
         return None
-    verdict = Verdict(Reason.BROKER_TOO_OLD, f"{problem}; set a newer spec.image on the Broker")
-    return unless_upgrading(verdict, broker)
+    diagnosis = Diagnosis(Reason.BROKER_TOO_OLD, f"{problem}; set a newer spec.image on the Broker")
+    return unless_upgrading(diagnosis, broker)
 
 
-def unless_upgrading(verdict: Verdict, broker: BrokerView) -> Verdict:
+def unless_upgrading(diagnosis: Diagnosis, broker: BrokerView) -> Diagnosis:
     """Turn BrokerTooOld into a wait if the broker is about to be upgraded."""
-    if verdict.reason is Reason.BROKER_TOO_OLD and broker.awaits_upgrade:
-        return Verdict(
+    if diagnosis.reason is Reason.BROKER_TOO_OLD and broker.awaits_upgrade:
+        return Diagnosis(
             Reason.BROKER_UPGRADING, "this needs a newer broker, so the broker's upgrade comes next"
         )
-    return verdict
+    return diagnosis
 
 
 def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq_common import tokens_file
-from anvilmq_common.tokens_file import Entry, Grant, TokensInvalid
+from anvilmq_common.tokens_file import Grant, TokenEntry, TokensInvalid
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import names as n
@@ -221,7 +221,7 @@ def _with_viewer_tokens(tokens: Mapping[str, str]) -> dict[str, str]:
     return result
 
 
-def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) -> str:
+def _updated_file(text: str, entries: list[TokenEntry], tokens: Mapping[str, str]) -> str:
     """Return the text of `tokens.yaml` with the operator's tokens set to `tokens`, by name.
 
     `text` is the current file, and `entries` is its parsed form. If the only change is to add
@@ -235,7 +235,7 @@ def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) ->
     only_viewers_changed = all(name.startswith(_VIEWER) for name in changed_names)
     if entries and only_viewers_changed:
         added = [
-            Entry(name=name, token=tokens[name], scopes=[Grant("read")])
+            TokenEntry(name=name, token=tokens[name], scopes=[Grant("read")])
             for name in sorted(tokens.keys() - in_file)
         ]
         appended = f"{text.rstrip()}\n{tokens_file.dump(added)}"
@@ -246,25 +246,25 @@ def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) ->
     return _write(entries, tokens)
 
 
-def _managed_tokens(entries: list[Entry]) -> dict[str, str]:
+def _managed_tokens(entries: list[TokenEntry]) -> dict[str, str]:
     """Return the operator's own tokens among the file's entries, by name."""
     return {name: entry.token for name, entry in _managed(entries).items()}
 
 
-def _read(admin_secret: Mapping[str, Any] | None) -> list[Entry]:
+def _read(admin_secret: Mapping[str, Any] | None) -> list[TokenEntry]:
     text = decoded(admin_secret, FILE)
     if not text and ((admin_secret or {}).get("data") or {}).get(FILE):
         raise TokensInvalid("it is not valid UTF-8")
     return tokens_file.parse(text)
 
 
-def _managed(entries: list[Entry]) -> dict[str, Entry]:
+def _managed(entries: list[TokenEntry]) -> dict[str, TokenEntry]:
     """Return the operator's entries by name. Later entries with the same name are the user's."""
     names = {name + suffix for name in _SCOPES for suffix in ("", _PREVIOUS)}
     return {entry.name: entry for entry in reversed(entries) if entry.name in names and entry.token}
 
 
-def _write(entries: list[Entry], tokens: Mapping[str, str]) -> str:
+def _write(entries: list[TokenEntry], tokens: Mapping[str, str]) -> str:
     managed = _managed(entries)
     updated = []
     for name, token in tokens.items():
@@ -272,7 +272,7 @@ def _write(entries: list[Entry], tokens: Mapping[str, str]) -> str:
         # Keep the scopes that the user has narrowed, also for the previous token.
         default = [Grant(scope) for scope in _SCOPES[role]]
         scopes = next((entry.scopes for entry in entries if entry.name == role), default)
-        updated.append(Entry(name=name, token=token, scopes=scopes))
+        updated.append(TokenEntry(name=name, token=token, scopes=scopes))
     # A user may have replaced one of these tokens with its hash, and the broker rejects duplicates.
     digests = {entry.digest for entry in updated}
     added = [

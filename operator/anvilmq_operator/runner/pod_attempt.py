@@ -502,7 +502,7 @@ class PodAttempt:
             is_job_finished = attempts.finished_condition(live) is not None
             if is_job_finished and all(map(pod_status.is_finished, job_pods)):
                 self._unstopped_job = None  # No pod is left to wait for when the attempt ends.
-            recorded_error = attempts.recorded_verdict(live)
+            recorded_error = attempts.recorded_runner_failure(live)
             if recorded_error is not None:
                 raise recorded_error
         if live is None or pods.is_deleting(live):

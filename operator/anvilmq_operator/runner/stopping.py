@@ -109,7 +109,7 @@ class Stopping:
         """
         async with give_up_after(self._cluster.clock, self._max_wait_s()):
             is_halted = error is not None and await self.halt(
-                job_name, attempts.verdict_record(error)
+                job_name, attempts.runner_failure_record(error)
             )
             while True:
                 listed = await self._waiter.request(

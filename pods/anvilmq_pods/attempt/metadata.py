@@ -46,7 +46,7 @@ FAILURE: Final = f"{GROUP}/failure"
 
 It preserves the reason if the pod is deleted before the failure is reported to the broker.
 """
-VERDICT: Final = f"{GROUP}/verdict"
+RUNNER_FAILURE: Final = f"{GROUP}/verdict"
 """Annotation of a Job with the error that made a runner end the attempt and stop the pod."""
 DISRUPTION: Final = f"{GROUP}/disruption"
 """Annotation of a Job that says how its pod was disrupted.

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Any, Final, cast, overload
 
 from anvilmq._durable import calls, patches, waits
-from anvilmq._durable.run import Run
-from anvilmq._durable.steps import Step
+from anvilmq._durable.run import DurableRun
+from anvilmq._durable.steps import StepCall
 from anvilmq._durable.waits import Received
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._jobs.flow_calls import CalledFlow
@@ -77,7 +77,7 @@ class DurableCalls:
             PayloadTooLarge: The result exceeds 256 KiB.
             CheckpointLimit: The job has reached 2,500 checkpoints or 2 MiB.
         """
-        return await drive(Step(self._run, name, fn, args, kwargs).result())
+        return await drive(StepCall(self._run, name, fn, args, kwargs).result())
 
     def step_sync[**P, T](
         self, name: str | StepOptions, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
@@ -88,7 +88,7 @@ class DurableCalls:
             raise run.permanent(
                 TypeError(f"step {name!r} is an async function. Use `await job.step()` for it.")
             )
-        return cast("T", drive_sync(Step(run, name, fn, args, kwargs).result()))
+        return cast("T", drive_sync(StepCall(run, name, fn, args, kwargs).result()))
 
     async def sleep(self, name: str, duration: Duration | datetime) -> None:
         """Suspend the job for a while, without holding a worker slot or using an attempt.
@@ -333,20 +333,20 @@ class DurableCalls:
         return self._run.replay.is_repeating
 
     @property
-    def _run(self) -> Run:
+    def _run(self) -> DurableRun:
         attempt = self._attempt
         if attempt.run is None:
             with _run_lock:
-                attempt.run = attempt.run or Run(attempt, self)
-        return cast("Run", attempt.run)
+                attempt.run = attempt.run or DurableRun(attempt, self)
+        return cast("DurableRun", attempt.run)
 
-    def _blocking(self, method: str) -> Run:
+    def _blocking(self, method: str) -> DurableRun:
         self._run.checked(forbid_on_loop, method)
         return self._run
 
 
 def _value(
-    run: Run,
+    run: DurableRun,
     kind: types.CheckpointKind,
     name: str,
     value_types: Mapping[str, Any],
@@ -357,7 +357,7 @@ def _value(
 
 
 def _any(
-    run: Run, name: str, signals: Iterable[str] | Mapping[str, Any], timeout: Duration | None
+    run: DurableRun, name: str, signals: Iterable[str] | Mapping[str, Any], timeout: Duration | None
 ) -> Routine[Received | None]:
     if isinstance(signals, str):
         raise run.permanent(TypeError(f"signals: must be a list of names, such as [{signals!r}]"))

@@ -9,7 +9,7 @@ from typing import Any, Final, cast
 from anvilmq import errors
 from anvilmq._codec.option_values import storable_text
 from anvilmq._durable import arguments
-from anvilmq._durable.run import PERMANENT_ERRORS, Run
+from anvilmq._durable.run import PERMANENT_ERRORS, DurableRun
 from anvilmq._jobs import flow_calls
 from anvilmq._jobs.flow_calls import CalledFlow
 from anvilmq._jobs.specs import Spec, enqueuing, require_children
@@ -23,7 +23,7 @@ _MAX_BATCH_BYTES: Final = 2 << 20
 _MAX_SAVED_MESSAGE_BYTES: Final = 512
 
 
-def call[T](run: Run, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
+def call[T](run: DurableRun, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
     if isinstance(spec, Spec) or not isinstance(spec, CalledFlow):
         run.checked(require_children, {name: spec})
     run.forbid_in_step(name)
@@ -52,7 +52,7 @@ def call[T](run: Run, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
 
 
 def _first_outcome(
-    run: Run, stored: types.Checkpoint, after_turn: int
+    run: DurableRun, stored: types.Checkpoint, after_turn: int
 ) -> Routine[flows.ChildValue]:
     """Save the order in which the handler sees the child end, and the child's failure."""
     replay = run.replay
@@ -94,7 +94,7 @@ def _first_outcome(
     return child
 
 
-def _replay_outcome(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildValue]:
+def _replay_outcome(run: DurableRun, stored: types.Checkpoint) -> Routine[flows.ChildValue]:
     if stored.status != types.CHECKPOINT_STATUS_FAILED:
         child = yield from _find_child(run, stored)
     else:
@@ -115,14 +115,14 @@ def _replay_outcome(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildVa
     return child
 
 
-def _failed(run: Run, turn: int, child: flows.ChildValue) -> Exception:
+def _failed(run: DurableRun, turn: int, child: flows.ChildValue) -> Exception:
     error = flow_calls.child_error(child)
     if run.saves_outcomes:
         run.replay.failures.add(child.key, turn, error)
     return error
 
 
-def _find_child(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildValue]:
+def _find_child(run: DurableRun, stored: types.Checkpoint) -> Routine[flows.ChildValue]:
     if stored.content_type:  # The broker has delivered the result with the job.
         return flows.ChildValue(
             state=types.JOB_STATE_COMPLETED,
@@ -140,7 +140,7 @@ def _find_child(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildValue]
     return child
 
 
-def _children(run: Run) -> Routine[dict[str, flows.ChildValue]]:
+def _children(run: DurableRun) -> Routine[dict[str, flows.ChildValue]]:
     requests = _requests(run)
     if requests.children is None:
         with run.replay.running(is_work=False):
@@ -151,7 +151,7 @@ def _children(run: Run) -> Routine[dict[str, flows.ChildValue]]:
     return requests.children or {}
 
 
-def _add(run: Run, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
+def _add(run: DurableRun, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
     yield from run.start()
     attempt, requests = run.attempt, _requests(run)
     lease = types.Lease(job_id=attempt.job_id, lease_token=attempt.token)
@@ -176,7 +176,7 @@ def _add(run: Run, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
         run.replay.abort(error, permanent=False)
 
 
-def _requests(run: Run) -> _Requests:
+def _requests(run: DurableRun) -> _Requests:
     with run.lock:
         run.calls = run.calls or _Requests(run.attempt.definition.app.client, run.attempt.job_id)
     return cast("_Requests", run.calls)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import contextlib
 import sys
 
-from anvilmq._durable.run import Run
+from anvilmq._durable.run import DurableRun
 from anvilmq._transport.routines import Routine
 from anvilmq.outcomes import Suspended
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 
-def patched(run: Run, name: str, *, deprecated: bool = False) -> Routine[bool]:
+def patched(run: DurableRun, name: str, *, deprecated: bool = False) -> Routine[bool]:
     run.check_name(name)
     run.forbid_in_step(name, "be a patch")
     replay = run.replay
@@ -39,7 +39,7 @@ def patched(run: Run, name: str, *, deprecated: bool = False) -> Routine[bool]:
     return is_taken
 
 
-def abandon_after(run: Run, error: BaseException | None) -> Routine[None]:
+def abandon_after(run: DurableRun, error: BaseException | None) -> Routine[None]:
     """Release the patches that were taken while handling the run's error, if the next run will not
     see that error.
     """
@@ -50,7 +50,7 @@ def abandon_after(run: Run, error: BaseException | None) -> Routine[None]:
                     yield from _save(run, name, abandoned=True)
 
 
-def _save(run: Run, name: str, *, abandoned: bool = False) -> Routine[None]:
+def _save(run: DurableRun, name: str, *, abandoned: bool = False) -> Routine[None]:
     kind, replay = types.CHECKPOINT_KIND_PATCH, run.replay
     with replay.paused():
         yield from run.save(

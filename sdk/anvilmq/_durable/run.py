@@ -45,7 +45,7 @@ _MAX_PAYLOAD_ORDER_BYTES: Final = 64 << 10
 _log: Final = logging.getLogger("anvilmq.worker")
 
 
-class Run:
+class DurableRun:
     """One run of a durable handler.
 
     Attributes:

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 
 from anvilmq import _codec, errors
 from anvilmq._codec.checked import CheckedEncoder
-from anvilmq._durable.run import Run
+from anvilmq._durable.run import DurableRun
 from anvilmq._transport.routines import Routine
 from anvilmq_common.jobs import UNAVAILABLE
 from anvilmq_proto.v1 import types_pb2 as types
@@ -25,7 +25,7 @@ _JSON_TYPES: Final = (type(None), bool, int, float, str, list, tuple, dict)
 
 
 def encode(
-    run: Run, name: str, value: object, result_type: Any, *, is_nested: bool
+    run: DurableRun, name: str, value: object, result_type: Any, *, is_nested: bool
 ) -> tuple[bytes, str]:
     """Return the data and the content type to save."""
     definition = run.attempt.definition
@@ -64,7 +64,7 @@ def _encoder(job_name: str, result_type: Any, rejects_changes: bool) -> CheckedE
 
 
 def decode(
-    run: Run,
+    run: DurableRun,
     name: str,
     saved: types.Checkpoint | wire.StepResult,
     result_type: Any,
@@ -92,7 +92,7 @@ def decode(
     return run.decode_result(subject, saved.value, content_type, result_type, is_first=raises_error)
 
 
-def _can_hold(run: Run) -> bool:
+def _can_hold(run: DurableRun) -> bool:
     return run.attempt.definition.strict and run.saves_outcomes
 
 

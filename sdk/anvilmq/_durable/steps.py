@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, cast
 from anvilmq import durations, options
 from anvilmq._durable import arguments, saved_failures, step_types, step_values
 from anvilmq._durable.branches import IN_STEP
-from anvilmq._durable.run import LAST_TRY_NEXT, Run
+from anvilmq._durable.run import LAST_TRY_NEXT, DurableRun
 from anvilmq._jobs import error_reports, retry_rules, step_timeouts
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._transport import threads
@@ -47,11 +47,16 @@ class CurrentStep(NamedTuple):
     is_nested: bool = False
 
 
-class Step:
+class StepCall:
     """One call of `Job.step`."""
 
     def __init__(
-        self, run: Run, step: str | StepOptions, fn: Callable[..., Any], args: Any, kwargs: Any
+        self,
+        run: DurableRun,
+        step: str | StepOptions,
+        fn: Callable[..., Any],
+        args: Any,
+        kwargs: Any,
     ) -> None:
         self._run, self._replay = run, run.replay
         self._options = step if isinstance(step, StepOptions) else None
@@ -289,7 +294,7 @@ class Step:
 class _Try(NamedTuple):
     """Calls a step's function in the way that suits the handler, like a `Reply`."""
 
-    run: Run
+    run: DurableRun
     call: Callable[[], Any]
     name: str
     timeout_s: float | None

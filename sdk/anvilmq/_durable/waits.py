@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from anvilmq import _codec, durations, errors
-from anvilmq._durable.run import COMPENSATION, Run
+from anvilmq._durable.run import COMPENSATION, DurableRun
 from anvilmq._transport.routines import Routine
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import types_pb2 as types
@@ -33,7 +33,7 @@ class Received(NamedTuple):
     value: Any
 
 
-def sleep(run: Run, name: str, duration: Duration | datetime) -> Routine[None]:
+def sleep(run: DurableRun, name: str, duration: Duration | datetime) -> Routine[None]:
     run.forbid_in_step(name)
     after_turn, kind = run.reserve("sleep", name), types.CHECKPOINT_KIND_SLEEP
     stored = run.replay.find(kind, name)
@@ -68,7 +68,7 @@ def _parse_remaining_ms(duration: Duration) -> int:
     )
 
 
-def compensate_on_cancel(run: Run, timeout: Duration) -> Routine[None]:
+def compensate_on_cancel(run: DurableRun, timeout: Duration) -> Routine[None]:
     if (
         run.saves_outcomes
         and run.replay.find(types.CHECKPOINT_KIND_COMPENSATION, COMPENSATION) is None
@@ -86,7 +86,7 @@ def compensate_on_cancel(run: Run, timeout: Duration) -> Routine[None]:
 
 
 def receive(
-    run: Run,
+    run: DurableRun,
     kind: types.CheckpointKind,
     name: str,
     value_types: Mapping[str, Any],
@@ -149,7 +149,10 @@ def receive(
 
 
 def _first_available(
-    run: Run, kind: types.CheckpointKind, names: Mapping[str, Any], stored: types.Checkpoint | None
+    run: DurableRun,
+    kind: types.CheckpointKind,
+    names: Mapping[str, Any],
+    stored: types.Checkpoint | None,
 ) -> int | None:
     """Return the sequence number of the oldest signal or message that arrived in time for a
     wait.
@@ -179,7 +182,11 @@ def _first_available(
 
 
 def _new_wait(
-    run: Run, kind: types.CheckpointKind, name: str, signals: list[str], timeout: Duration | None
+    run: DurableRun,
+    kind: types.CheckpointKind,
+    name: str,
+    signals: list[str],
+    timeout: Duration | None,
 ) -> wire.Wait:
     if not 0 < len(signals) <= MAX_SIGNALS:
         raise ValueError(
@@ -197,7 +204,7 @@ def _new_wait(
     return wait
 
 
-def _set_aside(run: Run, sequence: int, problem: errors.PayloadInvalid) -> Routine[None]:
+def _set_aside(run: DurableRun, sequence: int, problem: errors.PayloadInvalid) -> Routine[None]:
     sent = run.replay.inbox.pop(sequence)
     error = types.JobError(type="PayloadInvalid", message=str(problem))
     with run.replay.running(is_work=False):

@@ -28,8 +28,8 @@ from anvilmq._producer.direct_adds import DirectAdds
 from anvilmq._producer.entries import (
     ADD_STREAM,
     Added,
+    BufferedJob,
     EncodedJob,
-    Entry,
     Frame,
     deliver,
     read_outcomes,
@@ -107,7 +107,7 @@ class AddBatcher:
         """Wait in FIFO order until the backlog has capacity. Raise Unavailable at the deadline."""
         loop = asyncio.get_running_loop()
         future = loop.create_future()
-        self._queue(Entry(None, 0, deadline, future, caller), loop)
+        self._queue(BufferedJob(None, 0, deadline, future, caller), loop)
         with _calling(caller):
             await future
 
@@ -115,7 +115,7 @@ class AddBatcher:
         """Blocking version of `wait_for_capacity`, for code that is not running in an event
         loop.
         """
-        ticket = Entry(None, 0, deadline, threads.new_future(), caller)
+        ticket = BufferedJob(None, 0, deadline, threads.new_future(), caller)
         self._queue(ticket, None)
         with _calling(caller):
             ticket.future.result()
@@ -127,7 +127,7 @@ class AddBatcher:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Added] = loop.create_future()
         self._io.check()
-        if self._backlog.put(Entry(job, size, deadline, future, caller)):
+        if self._backlog.put(BufferedJob(job, size, deadline, future, caller)):
             self._wake(loop)
         return future if caller is None else _await_as(caller, future)
 
@@ -137,12 +137,12 @@ class AddBatcher:
         """Blocking version of `add`, for code that is not running in an event loop."""
         future: futures.Future[Added] = threads.new_future()
         self._io.check()
-        if self._backlog.put(Entry(job, size, deadline, future, caller)):
+        if self._backlog.put(BufferedJob(job, size, deadline, future, caller)):
             self._wake(None)
         with _calling(caller):
             return future.result()
 
-    def _queue(self, ticket: Entry, loop: asyncio.AbstractEventLoop | None) -> None:
+    def _queue(self, ticket: BufferedJob, loop: asyncio.AbstractEventLoop | None) -> None:
         self._io.check()
         if self._backlog.queue(ticket):
             self._wake(loop)
@@ -355,7 +355,7 @@ class AddBatcher:
             if entry.caller is not None and not entry.abandoned
         )
 
-    def _waits_for_broker(self, entry: Entry, now: float, *, is_risky: bool = False) -> bool:
+    def _waits_for_broker(self, entry: BufferedJob, now: float, *, is_risky: bool = False) -> bool:
         """Return whether a running job keeps waiting for this add after its deadline.
 
         Args:
@@ -430,7 +430,7 @@ class AddBatcher:
         self._backing_off = False
         self._wakeup.set()
 
-    def _rebuild_frame(self, frame: Frame, entries: list[Entry]) -> None:
+    def _rebuild_frame(self, frame: Frame, entries: list[BufferedJob]) -> None:
         """Keep only `entries` in a frame that the broker has not stored, reusing its sequence
         number.
         """
@@ -447,12 +447,14 @@ class AddBatcher:
             # Give each caller a copy, because raising one exception twice mixes the tracebacks.
             self._finish(frame.entries, [copy.copy(error) for _ in frame.entries])
 
-    def _finish(self, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]) -> None:
+    def _finish(
+        self, entries: Sequence[BufferedJob], outcomes: Sequence[Added | Exception]
+    ) -> None:
         self._backlog.finished(entries)
         self._notify_callers(entries, outcomes)
 
     def _notify_callers(
-        self, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]
+        self, entries: Sequence[BufferedJob], outcomes: Sequence[Added | Exception]
     ) -> None:
         deliver(entries, outcomes)
         self._on_entries_removed()

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from anvilmq import errors
-from anvilmq._producer.entries import Entry, Frame
+from anvilmq._producer.entries import BufferedJob, Frame
 from anvilmq._transport import threads
 
 MAX_JOBS: Final = 10_000
@@ -35,8 +35,8 @@ class Backlog:
         self.next_deadline = math.inf
         """A lower bound on the deadlines of all entries and tickets."""
         self._lock = threads.native_lock()
-        self._waiting: deque[Entry] = deque()
-        self._tickets: deque[Entry] = deque()
+        self._waiting: deque[BufferedJob] = deque()
+        self._tickets: deque[BufferedJob] = deque()
         self._jobs = 0
         self._bytes = 0
         self._mean_size = 0
@@ -60,7 +60,7 @@ class Backlog:
     def jobs(self) -> int:
         return self._jobs
 
-    def put(self, entry: Entry) -> bool:
+    def put(self, entry: BufferedJob) -> bool:
         """Append an entry and return whether the caller must wake the I/O loop."""
         with self._lock:
             if self._closed:
@@ -76,7 +76,7 @@ class Backlog:
                 else not self._notified
             )
 
-    def queue(self, ticket: Entry) -> bool:
+    def queue(self, ticket: BufferedJob) -> bool:
         """Register a caller that is waiting for capacity. Return whether to wake the I/O loop."""
         with self._lock:
             if self._closed:
@@ -147,12 +147,12 @@ class Backlog:
             else None
         )
 
-    def finished(self, entries: Sequence[Entry]) -> None:
+    def finished(self, entries: Sequence[BufferedJob]) -> None:
         """Free the capacity used by entries that have succeeded or failed."""
         with self._lock:
             self._release(entries)
 
-    def admit(self) -> list[Entry]:
+    def admit(self) -> list[BufferedJob]:
         """Remove and return the waiting callers that now have capacity. Call this whenever capacity
         is freed.
         """
@@ -163,19 +163,21 @@ class Backlog:
                 MAX_JOBS - self._jobs,
                 math.ceil((MAX_BYTES - self._bytes) / max(self._mean_size, 1)),
             )
-            admitted: list[Entry] = []
+            admitted: list[BufferedJob] = []
             while self._tickets and len(admitted) < capacity:
                 ticket = self._tickets.popleft()
                 if not ticket.abandoned:
                     admitted.append(ticket)
             return admitted
 
-    def pending(self) -> list[Entry]:
+    def pending(self) -> list[BufferedJob]:
         """Return the queued jobs, and the callers that are waiting for capacity."""
         with self._lock:
             return [*self._waiting, *self._tickets]
 
-    def expire(self, now: float, framed: Iterable[Entry] = ()) -> tuple[list[Entry], list[Entry]]:
+    def expire(
+        self, now: float, framed: Iterable[BufferedJob] = ()
+    ) -> tuple[list[BufferedJob], list[BufferedJob]]:
         """Remove and return the queued jobs and the waiting callers whose deadlines have passed.
 
         `framed` lists the jobs that are being sent. They are only used to update `next_deadline`.
@@ -204,7 +206,7 @@ class Backlog:
         """Return the most recent serial number, or 0 if nothing has been queued."""
         return self._serial
 
-    def close(self) -> list[Entry]:
+    def close(self) -> list[BufferedJob]:
         """Reject further jobs, and return the callers that are still waiting for capacity."""
         with self._lock:
             self._closed = True
@@ -214,7 +216,7 @@ class Backlog:
 
     def _next_frame(self) -> Frame | None:
         """Remove the entries for the next frame, skipping cancelled ones."""
-        taken: list[Entry] = []
+        taken: list[BufferedJob] = []
         size = 0
         while self._waiting and len(taken) < FRAME_JOBS:
             entry = self._waiting[0]
@@ -232,7 +234,7 @@ class Backlog:
         self._seq += 1
         return Frame(taken, self._producer_id, self._seq)
 
-    def _release(self, entries: Sequence[Entry]) -> None:
+    def _release(self, entries: Sequence[BufferedJob]) -> None:
         if entries:
             size = sum([entry.size for entry in entries])
             self._jobs -= len(entries)
@@ -240,7 +242,7 @@ class Backlog:
             self._mean_size = size // len(entries)
 
 
-def _remove_expired(entries: deque[Entry], now: float) -> list[Entry]:
+def _remove_expired(entries: deque[BufferedJob], now: float) -> list[BufferedJob]:
     if all(entry.deadline > now for entry in entries):
         return []
     expired = [entry for entry in entries if entry.deadline <= now]

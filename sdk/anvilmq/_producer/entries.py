@@ -53,7 +53,7 @@ def put_jobs(
         job.data = data
 
 
-class Entry(msgspec.Struct, eq=False):
+class BufferedJob(msgspec.Struct, eq=False):
     """A job that is waiting to be sent, or a placeholder (ticket) for a caller that is waiting for
     buffer space.
 
@@ -87,7 +87,7 @@ class Frame:
 
     __slots__ = ("entries", "first_sent_at", "message", "seq")
 
-    def __init__(self, entries: list[Entry], producer_id: str, seq: int) -> None:
+    def __init__(self, entries: list[BufferedJob], producer_id: str, seq: int) -> None:
         self.entries = entries
         self.seq = seq
         self.first_sent_at: float | None = None
@@ -127,7 +127,7 @@ def read_outcomes(count: int, response: BatchResponse) -> list[Added | Exception
     return outcomes
 
 
-def deliver(entries: Sequence[Entry], outcomes: Sequence[Added | Exception]) -> None:
+def deliver(entries: Sequence[BufferedJob], outcomes: Sequence[Added | Exception]) -> None:
     """Resolve the future of each entry that has no result yet."""
     unresolved = []
     for entry, outcome in zip(entries, outcomes, strict=True):

@@ -72,6 +72,6 @@ def test_shares_are_proportional():
     assert day.shares == [Share("skipped", 0, 75), Share("completed", 75, 25)]
 
 
-def test_day_has_its_worst_outcome_if_the_broker_gives_no_verdict():
+def test_day_has_its_worst_outcome_if_the_broker_does_not_judge_it():
     day = Calendar([TickDay(date="2030-12-24", failed=1, completed=999)], TODAY).day(TODAY)
     assert day.outcome == "failed"

@@ -10,7 +10,7 @@ import pytest
 from anvilmq import errors
 from anvilmq_operator import conditions
 from anvilmq_operator.conditions import DesiredCondition
-from anvilmq_operator.plan import verdicts
+from anvilmq_operator.plan import diagnoses
 from anvilmq_operator.reasons import STALLED, TABLE, Condition, Reason, Status
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "conditions.md"
@@ -116,9 +116,9 @@ def test_stalled_reasons_are_also_allowed_for_ready(kind: str) -> None:
     ],
 )
 def test_broker_error_maps_to_a_reason(error: errors.AnvilError, reason: Reason) -> None:
-    verdict = verdicts.from_error(error)
-    assert verdict.reason is reason
-    assert verdict.needs_user_action == (reason in STALLED)
+    diagnosis = diagnoses.from_error(error)
+    assert diagnosis.reason is reason
+    assert diagnosis.needs_user_action == (reason in STALLED)
 
 
 def test_message_includes_the_field_path() -> None:
@@ -126,12 +126,12 @@ def test_message_includes_the_field_path() -> None:
         "must be 1 to 1000", fields={"scheduler.spec.max_catch_up_runs": "x"}
     )
     assert (
-        verdicts.from_error(error).message == "scheduler.spec.max_catch_up_runs: must be 1 to 1000"
+        diagnoses.from_error(error).message == "scheduler.spec.max_catch_up_runs: must be 1 to 1000"
     )
 
 
 def test_stored_problem_maps_to_a_reason() -> None:
-    assert verdicts.from_problem("", "") is None
-    result = verdicts.from_problem("TIME_ZONE_UNKNOWN", "")
+    assert diagnoses.from_problem("", "") is None
+    result = diagnoses.from_problem("TIME_ZONE_UNKNOWN", "")
     assert result is not None
     assert result.reason is Reason.UNKNOWN_TIME_ZONE

@@ -158,7 +158,7 @@ def parse_tokens(text: str) -> dict[bytes, Caller]:
     return {entry.digest: _caller(entry) for entry in tokens_file.parse(text)}
 
 
-def _caller(entry: tokens_file.Entry) -> Caller:
+def _caller(entry: tokens_file.TokenEntry) -> Caller:
     grants: dict[str, list[str]] = {}
     for grant in entry.scopes:
         grants.setdefault(grant.scope, []).extend(grant.queues)

@@ -44,7 +44,7 @@ async def decide_approval(
     context: Context, call: Call, request: pb.DecideApprovalRequest
 ) -> pb.DecideApprovalResponse:
     """Approve or reject a step."""
-    if (verdict := request.WhichOneof("verdict")) is None:
+    if (choice := request.WhichOneof("verdict")) is None:
         raise invalid(
             "approve_json",
             "is required unless reject_reason is set; one of them must give the decision",
@@ -59,7 +59,7 @@ async def decide_approval(
     )
     started_at_ms = validate.instant(request.if_started_at_ms, "if_started_at_ms")
     ref = await find_ref(context, call, request.job_id)
-    approved = verdict == "approve_json"
+    approved = choice == "approve_json"
     command = DecideApproval(
         ref,
         step,

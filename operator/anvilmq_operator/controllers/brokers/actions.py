@@ -14,7 +14,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods, view
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import data_loss, migration, tls
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens as t
@@ -30,7 +30,7 @@ async def act(state: Reconciliation, observed: plan.Observed) -> bool:
     except TokensInvalid as error:
         # Hold back every change, because a new pod could not start with this file.
         message = f"{t.FILE} in Secret {n.ADMIN}: {error}; changes to the Broker wait until the file is corrected"
-        state.stalled = Verdict(Reason.TOKENS_INVALID, message)
+        state.stalled = Diagnosis(Reason.TOKENS_INVALID, message)
         return False
     await _request_backup_check(state, observed)
     before = state.ctx.expansion_rejected.get(state.namespace)
@@ -40,7 +40,7 @@ async def act(state: Reconciliation, observed: plan.Observed) -> bool:
         state, observed, tokens, expansion_rejected=rejected
     )
     if rejected:
-        state.stalled = Verdict(Reason.EXPANSION_REFUSED, _EXPANSION_UNSUPPORTED)
+        state.stalled = Diagnosis(Reason.EXPANSION_REFUSED, _EXPANSION_UNSUPPORTED)
     changed = False
     for action in actions:
         if isinstance(action, plan.Apply) and _is_applied(state, action.manifest, observed):
@@ -49,11 +49,11 @@ async def act(state: Reconciliation, observed: plan.Observed) -> bool:
         try:
             changed |= await _execute(state, action, observed)
         except KubeError as error:
-            verdict = _verdict(action, error)
-            if verdict is None:
+            diagnosis = _diagnosis(action, error)
+            if diagnosis is None:
                 raise
-            state.stalled = verdict
-            if verdict.reason is Reason.EXPANSION_REFUSED:
+            state.stalled = diagnosis
+            if diagnosis.reason is Reason.EXPANSION_REFUSED:
                 again = plan.ExpansionBackoff.again(state.resource, before, now)
                 state.ctx.expansion_rejected[state.namespace] = again
                 return True
@@ -224,7 +224,7 @@ async def _all_replicas_accept(state: Reconciliation, observed: plan.Observed, t
     )
 
 
-def _verdict(action: plan.Action, error: KubeError) -> Verdict | None:
+def _diagnosis(action: plan.Action, error: KubeError) -> Diagnosis | None:
     """Return the failure to report, or None if the API error is temporary."""
     is_expansion = isinstance(action, plan.PatchClaim) and action.grows
     if (
@@ -232,16 +232,16 @@ def _verdict(action: plan.Action, error: KubeError) -> Verdict | None:
         and error.is_forbidden
         and (reason := plan.expansion_failure_reason(error.message))
     ):
-        return Verdict(reason, error.message)
+        return Diagnosis(reason, error.message)
     if error.is_denied:
         migrates = isinstance(action, plan.Apply) and action.manifest["metadata"]["name"] in (
             n.MIGRATION,
             n.CLAIM,
         )
         reason = Reason.MIGRATION_FAILED if migrates else Reason.REQUEST_DENIED
-        return Verdict(reason, f"cannot {_describe(action)}: {error.message}")
+        return Diagnosis(reason, f"cannot {_describe(action)}: {error.message}")
     if isinstance(action, plan.Apply | plan.PatchClaim) and error.is_invalid:
-        return Verdict(Reason.INVALID_SPEC, error.message)
+        return Diagnosis(Reason.INVALID_SPEC, error.message)
     return None
 
 

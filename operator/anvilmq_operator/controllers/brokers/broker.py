@@ -13,8 +13,8 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import broker_status
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.upgrades import image_changes
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason
 
 MAX_PASSES: Final = 3
@@ -44,9 +44,9 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
             spec = model.broker_spec(resource.spec, ctx.settings.broker_defaults, key.namespace)
         except model.Malformed as error:
             ctx.upgrades.set_blocked(key.namespace)
-            verdict = Verdict(Reason.INVALID_SPEC, str(error))
+            diagnosis = Diagnosis(Reason.INVALID_SPEC, str(error))
             await reporting.write(
-                ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms())
+                ctx, resource, broker_status.stalled(resource, diagnosis, ctx.clock.wall_ms())
             )
             return
         try:
@@ -54,9 +54,9 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
         except KubeError as error:
             if error.is_denied:
                 ctx.upgrades.set_blocked(key.namespace)
-                verdict = Verdict(Reason.REQUEST_DENIED, error.message)
+                diagnosis = Diagnosis(Reason.REQUEST_DENIED, error.message)
                 await reporting.write(
-                    ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms())
+                    ctx, resource, broker_status.stalled(resource, diagnosis, ctx.clock.wall_ms())
                 )
             raise
 

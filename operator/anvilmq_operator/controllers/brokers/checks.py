@@ -8,7 +8,7 @@ from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation
 from anvilmq_operator.plan import pods, rollout
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import migration
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1.scheduler_service_pb2 import Schedule
 
@@ -30,7 +30,7 @@ async def rejects_backup_settings(state: Reconciliation, observed: plan.Observed
             await state.ctx.preview(state.namespace, Schedule(cron=spec.backup.cron))
     except errors.InvalidArgument as error:
         detail = error.message.removeprefix("schedule.cron: ")
-        state.stalled = Verdict(Reason.INVALID_SCHEDULE, f"spec.backup.schedule: {detail}")
+        state.stalled = Diagnosis(Reason.INVALID_SCHEDULE, f"spec.backup.schedule: {detail}")
     except errors.AnvilError as error:
         state.ctx.log.info("broker_silent", namespace=state.namespace, error=str(error))
     return state.stalled is not None
@@ -44,7 +44,7 @@ def detect_stall(state: Reconciliation, observed: plan.Observed) -> None:
         state.stalled = migration.obstacle(observed, state.broker)
         return
     if difference := plan.mismatch(observed, state.broker):
-        state.stalled = Verdict(
+        state.stalled = Diagnosis(
             Reason.STORAGE_CLASS_MISMATCH,
             f"{difference}; an existing volume cannot be changed, so update the spec",
         )
@@ -54,13 +54,13 @@ def detect_stall(state: Reconciliation, observed: plan.Observed) -> None:
         return  # The pod's last failure concerns the database that is being replaced.
     reason, message = pods.termination_reason(observed.pod)
     if reason is not None and not pods.is_stuck(observed.pod, observed.stateful_set):
-        state.stalled = Verdict(reason, message)
+        state.stalled = Diagnosis(reason, message)
 
 
 def check_version(state: Reconciliation, version: str) -> None:
     """Report a broker that is older than the previous release."""
     if problem := versions.problem(version):
-        state.stalled = state.stalled or Verdict(
+        state.stalled = state.stalled or Diagnosis(
             Reason.BROKER_TOO_OLD, f"{problem}; set a newer spec.image, or remove the field"
         )
 

@@ -10,14 +10,16 @@ from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.controllers.brokers import broker_events
 from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation, effective
 from anvilmq_operator.controllers.brokers.restores import Restorer
-from anvilmq_operator.controllers.upgrades.turns import Step
+from anvilmq_operator.controllers.upgrades.turns import UpgradeStage
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.upgrades import image_changes
 from anvilmq_operator.reasons import Condition, Reason, Status
 
 
-async def prepare(state: Reconciliation, observed: plan.Observed) -> tuple[plan.Observed, Step]:
+async def prepare(
+    state: Reconciliation, observed: plan.Observed
+) -> tuple[plan.Observed, UpgradeStage]:
     """Advance the restore and the upgrade, which decide what the Broker's objects should be.
 
     Each of them can write the Broker's status, so the observation is returned updated.
@@ -46,7 +48,7 @@ async def _use_defaults(
     return await observe.with_spec(state.ctx.kube, observed, spec)
 
 
-async def _choose_image(state: Reconciliation, observed: plan.Observed) -> Step:
+async def _choose_image(state: Reconciliation, observed: plan.Observed) -> UpgradeStage:
     """Advance the Broker's upgrade, and return the image and the defaults that it should have.
 
     Brokers are upgraded to a new default image a few at a time, so each waits for its "turn". A
@@ -61,7 +63,7 @@ async def _choose_image(state: Reconciliation, observed: plan.Observed) -> Step:
         waiting = DesiredCondition(
             Condition.UP_TO_DATE, Status.FALSE, Reason.AWAITING_TURN, obstacle
         )
-        return Step(current, state.broker.defaults, waiting, is_backing_up=False)
+        return UpgradeStage(current, state.broker.defaults, waiting, is_backing_up=False)
     new_broker_responds = False
     needs_response = ctx.upgrades.awaits_result(state.namespace) or ctx.upgrades.lacks_schema(
         state.namespace
@@ -78,7 +80,7 @@ async def _choose_image(state: Reconciliation, observed: plan.Observed) -> Step:
     return step
 
 
-async def _save_upgrade(state: Reconciliation, step: Step) -> None:
+async def _save_upgrade(state: Reconciliation, step: UpgradeStage) -> None:
     """Save the upgrade's progress in the status, and post its Events.
 
     `ctx.upgrades` keeps the progress in memory, and `with_records` copies it into a status.

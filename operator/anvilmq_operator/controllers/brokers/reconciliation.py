@@ -15,7 +15,7 @@ from anvilmq_operator.clients.rpc import PAGE
 from anvilmq_operator.controllers.brokers.restores import Restorer
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.model import EffectiveBroker
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Condition
 from anvilmq_operator.render import tokens as t
 from anvilmq_proto.v1 import queue_service_pb2, system_service_pb2
@@ -38,7 +38,7 @@ class Reconciliation:
         self.resource = resource
         self.broker = effective(ctx, spec, ctx.settings.broker_defaults)
         self.namespace = resource.key.namespace
-        self.stalled: Verdict | None = None
+        self.stalled: Diagnosis | None = None
         self.rotating = False
         """Whether the broker has yet to load a new token."""
         self.previous_upgrade_reason = conditions.reason_of(resource.status, Condition.UP_TO_DATE)

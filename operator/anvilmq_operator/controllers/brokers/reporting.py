@@ -9,13 +9,13 @@ from anvilmq_operator.clients import replicas
 from anvilmq_operator.controllers.brokers import actions, broker_events, checks
 from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation
 from anvilmq_operator.controllers.context import RESYNC, Context
-from anvilmq_operator.controllers.upgrades.turns import Step
+from anvilmq_operator.controllers.upgrades.turns import UpgradeStage
 from anvilmq_operator.plan import pods, view
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import broker_status, quota_outage
 from anvilmq_operator.plan.brokers.broker_status import Outcome
 from anvilmq_operator.plan.definitions import definition
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.reasons import Condition, Reason
 
@@ -46,7 +46,7 @@ async def write(
 
 
 async def report(
-    state: Reconciliation, observed: plan.Observed, upgrade: Step, *, acted: bool
+    state: Reconciliation, observed: plan.Observed, upgrade: UpgradeStage, *, acted: bool
 ) -> None:
     """Check the broker's health, and write the Broker's status.
 
@@ -115,8 +115,10 @@ async def report_blocked(state: Reconciliation, blocker: plan.Blocked) -> None:
     now = state.ctx.clock.wall_ms()
     state.ctx.upgrades.set_blocked(state.namespace)
     if blocker.conflict:
-        verdict = Verdict(Reason.NAME_CONFLICT, blocker.message)
-        await write(state.ctx, state.resource, broker_status.stalled(state.resource, verdict, now))
+        diagnosis = Diagnosis(Reason.NAME_CONFLICT, blocker.message)
+        await write(
+            state.ctx, state.resource, broker_status.stalled(state.resource, diagnosis, now)
+        )
         return
     _requeue_with_backoff(state, DELETION_RECHECK_S)
     # Do not report a ready Broker as provisioning. A Broker stays ready during a volume

@@ -9,9 +9,9 @@ from anvilmq import errors
 from anvilmq_manifests import field_paths
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context
-from anvilmq_operator.plan import verdicts, view
+from anvilmq_operator.plan import diagnoses, view
 from anvilmq_operator.plan.definitions.definition import Stored
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.view import BrokerView
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import types_pb2
@@ -29,7 +29,7 @@ class Kind(ABC):
         self.broker = broker
         self.namespace = resource.key.namespace
 
-    async def obstacle(self) -> Verdict | None:
+    async def obstacle(self) -> Diagnosis | None:
         """Return what the definition must wait for before it is sent. Raises KubeError."""
         return None
 
@@ -50,15 +50,15 @@ class Kind(ABC):
         """Add this kind's details to the new status. None stands for an unchanged status."""
         return status
 
-    def verdict(self, error: errors.AnvilError) -> Verdict:
+    def diagnosis(self, error: errors.AnvilError) -> Diagnosis:
         """Convert a broker's error to a condition's reason and message, with fields named as in the
         manifest.
 
         If the broker is too old but is about to be upgraded, the result is a wait for that upgrade
         instead.
         """
-        verdict = view.unless_upgrading(verdicts.from_error(error), self.broker)
-        return Verdict(verdict.reason, self.with_manifest_fields(verdict.message))
+        diagnosis = view.unless_upgrading(diagnoses.from_error(error), self.broker)
+        return Diagnosis(diagnosis.reason, self.with_manifest_fields(diagnosis.message))
 
     def with_manifest_fields(self, message: str) -> str:
         return field_paths.translate(

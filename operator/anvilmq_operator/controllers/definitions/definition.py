@@ -15,7 +15,7 @@ from anvilmq_operator.controllers.pools.managed_pool import OWNER_KINDS, PoolTak
 from anvilmq_operator.controllers.registry import Removal, has_drifted
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.definitions import definition as plan
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.reasons import Reason
 from anvilmq_pods.handlers import MANAGED_POOL
@@ -178,11 +178,11 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     except KubeError as error:
         if not (error.is_denied or error.is_too_large):
             raise
-        return plan.failed(resource, Verdict(Reason.REQUEST_DENIED, error.message), now)
+        return plan.failed(resource, Diagnosis(Reason.REQUEST_DENIED, error.message), now)
     except model.Malformed as error:
-        return plan.failed(resource, Verdict(Reason.INVALID_SPEC, str(error)), now)
+        return plan.failed(resource, Diagnosis(Reason.INVALID_SPEC, str(error)), now)
     except errors.AnvilError as error:
-        return _handle_apply_failure(kind, kind.verdict(error))
+        return _handle_apply_failure(kind, kind.diagnosis(error))
     ctx.reset_resync_backoff(resource.key.namespace)
     if outcome == types_pb2.UPSERT_OUTCOME_STALE_GENERATION:
         return None  # The broker already has a newer generation.
@@ -196,7 +196,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     )
 
 
-async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict | None:
+async def _publish_handlers(ctx: Context, resource: model.Resource) -> Diagnosis | None:
     """Give the resource's handlers to the runner, so they apply to every run once it is Ready."""
     namespace = resource.key.namespace
     if resource.key.kind not in OWNER_KINDS or not ctx.managed_pools.is_used(namespace):
@@ -204,17 +204,17 @@ async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict |
     try:
         await ctx.managed_pools.publish(resource)
     except PoolTaken as error:
-        return Verdict(Reason.NAME_CONFLICT, str(error))
+        return Diagnosis(Reason.NAME_CONFLICT, str(error))
     except KubeError as error:
         if error.is_too_large:
             remedy = "move this resource to another namespace, or its handlers to a WorkerPool of your own"
-            return Verdict(
+            return Diagnosis(
                 Reason.REQUEST_DENIED,
                 f"WorkerPool {MANAGED_POOL} is full; {remedy} ({error.message})",
             )
         if not (error.is_denied or error.is_invalid):
             raise
-        return Verdict(
+        return Diagnosis(
             Reason.REQUEST_DENIED, f"cannot update WorkerPool {MANAGED_POOL}: {error.message}"
         )
     # A pool from an earlier import must stop serving the resource's queue.
@@ -234,27 +234,27 @@ async def _release_from_other_namespace(ctx: Context, resource: model.Resource) 
             await delete_or_release(ctx, key, name, stored.owner)
 
 
-def _handle_apply_failure(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
+def _handle_apply_failure(kind: Kind, diagnosis: Diagnosis) -> dict[str, Any] | None:
     """Handle a definition that could not be stored. Return its new status, or None to leave the
     status unchanged.
     """
     ctx = kind.ctx
     resource = kind.resource
     now = ctx.clock.wall_ms()
-    if verdict.needs_user_action:
+    if diagnosis.needs_user_action:
         # Remember the rejection if only an edit of this resource can fix it, so that resyncs do not
         # keep sending the same spec.
-        if plan.needs_own_edit(resource, verdict):
+        if plan.needs_own_edit(resource, diagnosis):
             ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
-        return plan.failed(resource, verdict, now)
+        return plan.failed(resource, diagnosis, now)
     # The failure is temporary, as when the broker is down.
-    if verdict.reason in kind.resync_reasons:
+    if diagnosis.reason in kind.resync_reasons:
         # Many resources can be waiting for the same cause, so retry them all with one resync.
         ctx.retry_resync(resource.key.namespace)
     # A nested template that does not exist is not an outage, so report it even if the definition
     # was applied before.
-    is_template_not_ready = verdict.reason is Reason.TEMPLATE_NOT_READY
+    is_template_not_ready = diagnosis.reason is Reason.TEMPLATE_NOT_READY
     if is_template_not_ready and ctx.registry.lacks_inner_template(resource.key):
-        return plan.failed(resource, verdict, now)
+        return plan.failed(resource, diagnosis, now)
     # A definition that is already applied stays Ready during a broker outage.
-    return None if plan.is_applied(resource) else plan.failed(resource, verdict, now)
+    return None if plan.is_applied(resource) else plan.failed(resource, diagnosis, now)

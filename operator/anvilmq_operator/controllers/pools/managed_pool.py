@@ -28,7 +28,7 @@ from anvilmq_operator.controllers.registry import DryRun, Registry
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods
 from anvilmq_operator.plan.definitions import definition
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.pools import PLACEHOLDER
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import Manifest
@@ -86,18 +86,20 @@ class ManagedPools:
             or any(entry.has_handlers for entry in self._registry.of(namespace, *OWNER_KINDS))
         )
 
-    async def check(self, resource: model.Resource) -> tuple[Verdict | None, str]:
+    async def check(self, resource: model.Resource) -> tuple[Diagnosis | None, str]:
         """Validate a resource's handlers. Return an error, and a denial that may be temporary.
         Raises KubeError.
         """
         return await self._check(resource.key, _handlers(resource))
 
-    async def _check(self, key: model.Key, handlers: list[Manifest]) -> tuple[Verdict | None, str]:
+    async def _check(
+        self, key: model.Key, handlers: list[Manifest]
+    ) -> tuple[Diagnosis | None, str]:
         """Validate the URLs of HTTP handlers, and create each handler's pod as a dry run. Raises
         KubeError.
 
         Returns:
-            `(verdict, "")` if a handler is invalid, `(None, message)` if an admission policy
+            `(diagnosis, "")` if a handler is invalid, `(None, message)` if an admission policy
             refused a pod, and `(None, "")` otherwise. A refusal does not make the handler invalid,
             because the policy can change. Unless a handler is invalid, the outcome is also cached
             in `registry.dry_runs`.
@@ -106,7 +108,7 @@ class ManagedPools:
         # The cluster refused a pod whose `$(...)` references had sample values. Real pods may pass.
         warning = ""
         if handlers and not self._settings.runs_handlers:
-            return Verdict(Reason.HANDLERS_DISABLED, _DISABLED), ""
+            return Diagnosis(Reason.HANDLERS_DISABLED, _DISABLED), ""
         for handler in (model.parse(item, Handler) for item in handlers):
             # A template's handlers are named TEMPLATE/STEP. A scheduler's handler has no step.
             _, _, step = handler.name.partition("/")
@@ -118,7 +120,7 @@ class ManagedPools:
                 elif handler.http.url_from is None:  # Otherwise, the URL is in a Secret.
                     check_url(handler.http.url)
             except (model.Malformed, ValueError) as error:
-                return Verdict(Reason.INVALID_TEMPLATE, f"{field}: {error}"), ""
+                return Diagnosis(Reason.INVALID_TEMPLATE, f"{field}: {error}"), ""
             except KubeError as error:
                 message = f"{field}: {pods.without_subject(error.message)}"
                 if error.is_over_quota:
@@ -129,7 +131,7 @@ class ManagedPools:
                     denial = message
                 elif error.is_invalid:
                     remedy = pod_references.rejection_remedy(handler.pod, message) if step else ""
-                    return Verdict(Reason.INVALID_TEMPLATE, message + remedy), ""
+                    return Diagnosis(Reason.INVALID_TEMPLATE, message + remedy), ""
                 else:
                     raise
         self._registry.dry_runs[key] = DryRun(self._clock.monotonic_ms(), denial, warning)

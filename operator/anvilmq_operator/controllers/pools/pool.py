@@ -19,10 +19,10 @@ from anvilmq_operator.controllers.upgrades.runner_upgrades import RunnerUpgrades
 from anvilmq_operator.controllers.workqueue import Backoff
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods, rollout, view
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.pools import giving_way, pool_status
 from anvilmq_operator.plan.pools.scaling import Demand, Scaler
 from anvilmq_operator.plan.upgrades import runner_upgrade
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.pools import PoolSpec
 from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_operator.render import Manifest, tokens
@@ -55,7 +55,7 @@ class _State:
     spec: PoolSpec
     scaler: Scaler
     replicas: int
-    reading: Demand | Verdict | None = None
+    reading: Demand | Diagnosis | None = None
     max_replicas: int | None = None
     is_superseded: bool = False
     valid: dict[str, Handler] = field(default_factory=dict)
@@ -138,35 +138,35 @@ class PoolController:
 
     async def _apply_and_diagnose(
         self, key: model.Key, resource: model.Resource, state: _State, deployment: Manifest | None
-    ) -> tuple[Manifest | None, Verdict | None, str]:
+    ) -> tuple[Manifest | None, Diagnosis | None, str]:
         """Apply the pool's objects, and find out why the pool is not working, if it is not.
 
         Return its Deployment (or None), its problem (or None), and a message that says what its
         workers are waiting for (or ""). Raises KubeError for errors that a retry may fix.
         """
-        # If the demand could not be read, `state.reading` is a Verdict that says why.
-        problem = state.reading if isinstance(state.reading, Verdict) else None
+        # If the demand could not be read, `state.reading` is a Diagnosis that says why.
+        problem = state.reading if isinstance(state.reading, Diagnosis) else None
         waiting_for = ""
         try:
             deployment = await self._apply(resource, state, deployment)
             problem = await self._check_templates(resource, state) or problem
         except model.Malformed as error:
-            problem = Verdict(Reason.INVALID_SPEC, str(error))
+            problem = Diagnosis(Reason.INVALID_SPEC, str(error))
         except _NameConflict as error:
             deployment = None
-            problem = Verdict(Reason.NAME_CONFLICT, str(error))
+            problem = Diagnosis(Reason.NAME_CONFLICT, str(error))
         except KubeError as error:
             # Server-side apply reports a field that does not fit the schema as a status 500 with
             # this text.
             violates_schema = "typed patch" in error.message
             if not (error.is_invalid or error.is_denied or violates_schema):
                 raise
-            problem = Verdict(
+            problem = Diagnosis(
                 Reason.REQUEST_DENIED if error.is_denied else Reason.INVALID_SPEC, error.message
             )
         if problem is None and deployment is None:
             # `_apply` creates nothing until the broker's Secret exists.
-            problem = Verdict(Reason.BROKER_NOT_READY, f"Secret {n.BINDING} does not exist yet")
+            problem = Diagnosis(Reason.BROKER_NOT_READY, f"Secret {n.BINDING} does not exist yet")
         elif problem is None and deployment is not None:
             problem, waiting_for = await self._inspect_workers(key, deployment)
         return deployment, problem, waiting_for
@@ -246,8 +246,8 @@ class PoolController:
         ]
 
     async def _read_demand(self, state: _State) -> None:
-        """Set `state.reading` to the pool's demand, to a Verdict that says why it is unknown, or to
-        None if unneeded.
+        """Set `state.reading` to the pool's demand, to a Diagnosis that says why it is unknown, or
+        to None if unneeded.
         """
         ctx = self._ctx
         namespace = state.pool.namespace
@@ -256,7 +256,7 @@ class PoolController:
             reason, message = obstacle
             if reason is Reason.BROKER_MISSING:
                 ctx.needs_broker(namespace)
-            state.reading = Verdict(reason, message)
+            state.reading = Diagnosis(reason, message)
             return
         handlers = state.spec.handlers
         is_operators_own_pool = bool(handlers) and state.pool.is_managed(handlers)
@@ -273,10 +273,10 @@ class PoolController:
         try:
             queues = [await fetch(queue) for queue in state.spec.queues]
         except errors.Unimplemented as error:
-            too_old = Verdict(Reason.BROKER_TOO_OLD, error.message)
+            too_old = Diagnosis(Reason.BROKER_TOO_OLD, error.message)
             state.reading = view.unless_upgrading(too_old, await ctx.broker(namespace))
         except errors.AnvilError as error:
-            state.reading = Verdict(
+            state.reading = Diagnosis(
                 Reason.BROKER_NOT_READY, f"cannot read the demand from the broker: {error}"
             )
         else:
@@ -445,8 +445,8 @@ class PoolController:
                     kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"]
                 )
 
-    async def _check_templates(self, resource: model.Resource, state: _State) -> Verdict | None:
-        """Dry-run the pod templates that have not passed yet, and return one verdict for all that
+    async def _check_templates(self, resource: model.Resource, state: _State) -> Diagnosis | None:
+        """Dry-run the pod templates that have not passed yet, and return one diagnosis for all that
         are invalid.
 
         A handler with an owner is skipped, because it is validated with its JobScheduler or
@@ -466,7 +466,7 @@ class PoolController:
         }
         state.valid = {name: handler for name, handler in handlers.items() if name not in invalid}
         summary = "; ".join(f"handler {name}: {message}" for name, message in invalid.items())
-        return Verdict(Reason.INVALID_TEMPLATE, summary) if invalid else None
+        return Diagnosis(Reason.INVALID_TEMPLATE, summary) if invalid else None
 
     async def _template_error(self, resource: model.Resource, pool: Pool, handler: Handler) -> str:
         """Create a handler's pod as a dry run. Return why its template is invalid, or else ""."""
@@ -491,7 +491,7 @@ class PoolController:
 
     async def _inspect_workers(
         self, key: model.Key, deployment: Manifest
-    ) -> tuple[Verdict | None, str]:
+    ) -> tuple[Diagnosis | None, str]:
         """Return a worker's failure, or else the reason why one is still starting."""
         if not deployment["spec"]["replicas"]:
             return None, ""

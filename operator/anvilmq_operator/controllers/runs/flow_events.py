@@ -16,7 +16,7 @@ from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context
-from anvilmq_operator.controllers.registry import Entry
+from anvilmq_operator.controllers.registry import ResourceSummary
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.reasons import Reason
@@ -55,7 +55,7 @@ class FlowEvents:
         changed, self._changed = self._changed, set()
         return changed
 
-    async def watch(self, runs: list[Entry]) -> None:
+    async def watch(self, runs: list[ResourceSummary]) -> None:
         """Open, replace and close streams so that they cover these runs."""
         wanted: dict[str, set[str]] = defaultdict(set)
         with_successes = set[str]()

@@ -22,12 +22,12 @@ from anvilmq_manifests import inline
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
 from anvilmq_operator.controllers.context import Context
-from anvilmq_operator.controllers.registry import Entry, PollResult
+from anvilmq_operator.controllers.registry import PollResult, ResourceSummary
 from anvilmq_operator.controllers.runs.flow_events import FlowEvents
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import blockers, deadlines, view
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.runs import run, steps
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import WAITING, Reason
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
@@ -104,7 +104,7 @@ class FlowPoller:
             for key in [key for key in records if key.namespace in restored]:
                 del records[key]
 
-    def _followed(self) -> list[Entry]:
+    def _followed(self) -> list[ResourceSummary]:
         entries = self._ctx.registry.entries
         # A recreated FlowRun can take over a lost flow, and is open until a poll says so.
         self._lost_flows = {
@@ -118,8 +118,8 @@ class FlowPoller:
             if _is_followed(entry) and self._lost_flows.get(entry.key) != entry.flow_id
         ]
 
-    async def _check(self, runs_to_check: list[Entry]) -> None:
-        due: dict[str, list[Entry]] = defaultdict(list)
+    async def _check(self, runs_to_check: list[ResourceSummary]) -> None:
+        due: dict[str, list[ResourceSummary]] = defaultdict(list)
         now = self._ctx.clock.monotonic_ms()
         for entry in runs_to_check:
             due[entry.key.namespace].append(entry)
@@ -128,11 +128,13 @@ class FlowPoller:
             if broker is None:
                 continue
             if obstacle := view.broker_obstacle(broker):
-                self._report_outage(entries, Verdict(*obstacle))
+                self._report_outage(entries, Diagnosis(*obstacle))
             else:
                 await self._poll_namespace(namespace, entries, now)
 
-    async def _poll_namespace(self, namespace: str, entries: list[Entry], now: float) -> None:
+    async def _poll_namespace(
+        self, namespace: str, entries: list[ResourceSummary], now: float
+    ) -> None:
         """Fetch the state of a namespace's flows in batches, and queue the FlowRuns that changed.
 
         Each entry is a FlowRun, which is "open" until it finishes. If the broker is unreachable,
@@ -167,7 +169,7 @@ class FlowPoller:
                 # Looking up the broker's address in the Kubernetes API can raise KubeError.
                 self._ctx.log.info("follow_failed", namespace=namespace, error=str(error))
                 message = f"cannot reach the broker, so the flow's progress is unknown: {error}"
-                self._report_outage(entries[start:], Verdict(Reason.BROKER_NOT_READY, message))
+                self._report_outage(entries[start:], Diagnosis(Reason.BROKER_NOT_READY, message))
                 return
             for entry in open_or_retried:
                 if entry.is_open:
@@ -176,7 +178,7 @@ class FlowPoller:
                 self._queue_if_changed(entry, summaries.get(entry.flow_id), blocker, now)
 
     def _is_active(
-        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float
+        self, entry: ResourceSummary, summary: flow_service_pb2.FlowSummary | None, now: float
     ) -> bool:
         """Return whether a run is open or has been retried. Otherwise, only note that it has been
         checked.
@@ -193,7 +195,7 @@ class FlowPoller:
 
     async def _fetch_steps(
         self,
-        entry: Entry,
+        entry: ResourceSummary,
         summary: flow_service_pb2.FlowSummary | None,
         now: float,
         *,
@@ -244,7 +246,7 @@ class FlowPoller:
         return ""
 
     async def _blocker(
-        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float
+        self, entry: ResourceSummary, summary: flow_service_pb2.FlowSummary | None, now: float
     ) -> str:
         """Describe what blocks an unfinished flow. It is looked up twice per resync, and when a
         blocked flow progresses.
@@ -274,7 +276,7 @@ class FlowPoller:
         self._blockers[entry.key] = self._describe_blocker(entry, inspection)
         return self._blockers[entry.key]
 
-    def _describe_blocker(self, entry: Entry, inspection: runs.Inspection) -> str:
+    def _describe_blocker(self, entry: ResourceSummary, inspection: runs.Inspection) -> str:
         """Return the blocker's message, or name the run's template if its absence is the cause."""
         if inspection.blocker is None:
             return ""
@@ -288,25 +290,29 @@ class FlowPoller:
             return blockers.no_template(entry.template).message
         return inspection.blocker.message
 
-    def _last_blocker(self, entry: Entry) -> str:
+    def _last_blocker(self, entry: ResourceSummary) -> str:
         """Return the result of the last lookup. Until then, the status keeps its message."""
         return self._blockers.get(
             entry.key, entry.message if entry.reason == Reason.RUNNING else ""
         )
 
-    def _report_outage(self, entries: list[Entry], verdict: Verdict) -> None:
+    def _report_outage(self, entries: list[ResourceSummary], diagnosis: Diagnosis) -> None:
         for entry in entries:
             broker = self._ctx.registry.brokers.get(entry.key.namespace)
             outage_ms = broker.outage_ms(self._ctx.clock.wall_ms()) if broker else 0
             is_newly_late = outage_ms >= deadlines.DEADLINE_MS and entry.can_exceed_deadline
             # The message is not compared, because it can vary during one outage.
-            is_outdated = entry.reason != verdict.reason or is_newly_late
+            is_outdated = entry.reason != diagnosis.reason or is_newly_late
             if entry.is_open and is_outdated and not entry.paused:
-                self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, None, verdict)
+                self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, None, diagnosis)
                 self._ctx.queue.add(entry.key)
 
     def _queue_if_changed(
-        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, blocker: str, now: float
+        self,
+        entry: ResourceSummary,
+        summary: flow_service_pb2.FlowSummary | None,
+        blocker: str,
+        now: float,
     ) -> None:
         finished = summary is None or run.is_terminal(summary.state)
         graph = self._graphs.get(entry.key)
@@ -332,7 +338,7 @@ class FlowPoller:
             graph.is_reported = True
         self._ctx.queue.add(entry.key)
 
-    def _is_due(self, entry: Entry, now: float) -> bool:
+    def _is_due(self, entry: ResourceSummary, now: float) -> bool:
         is_recent = (
             entry.is_open and self._ctx.clock.wall_ms() - entry.submitted_ms < RECENT_FLOW_MS
         )
@@ -341,7 +347,7 @@ class FlowPoller:
             return True
         return entry.reason != Reason.SUCCEEDED and now - checked_ms >= SLOW_POLL_INTERVAL_MS
 
-    def _forget(self, followed: Iterable[Entry]) -> None:
+    def _forget(self, followed: Iterable[ResourceSummary]) -> None:
         keys = {entry.key for entry in followed}
         for timestamps in (self._checked_ms, self._reported_ms, self._inspected_ms):
             for key in timestamps.keys() - keys:
@@ -350,7 +356,7 @@ class FlowPoller:
         self._graphs = {key: graph for key, graph in self._graphs.items() if key in keys}
 
 
-def _is_followed(entry: Entry) -> bool:
+def _is_followed(entry: ResourceSummary) -> bool:
     return (
         (entry.is_open or (entry.can_be_retried and not entry.paused))
         and bool(entry.flow_id)

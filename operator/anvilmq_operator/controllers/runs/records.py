@@ -18,7 +18,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.clients.rpc import PAGE
 from anvilmq_operator.controllers.context import Context
-from anvilmq_operator.controllers.registry import Entry, KnownRecord, entry_of
+from anvilmq_operator.controllers.registry import KnownRecord, ResourceSummary, entry_of
 from anvilmq_operator.plan.runs import policy, run
 from anvilmq_operator.plan.runs import records as rules
 from anvilmq_operator.plan.view import BrokerState
@@ -126,16 +126,16 @@ def _queue_unconfirmed(ctx: Context, namespace: str) -> None:
             ctx.queue.add(entry.key)
 
 
-def _has_result(entry: Entry) -> bool:
+def _has_result(entry: ResourceSummary) -> bool:
     return bool(entry.flow_id) or not entry.is_open
 
 
-def _failure_reason(entry: Entry) -> str:
+def _failure_reason(entry: ResourceSummary) -> str:
     """Return the reason of a FlowRun that has finished without a flow, or ""."""
     return "" if entry.flow_id or entry.is_open else entry.reason
 
 
-def _needs_record(entry: Entry, stored: KnownRecord | None) -> bool:
+def _needs_record(entry: ResourceSummary, stored: KnownRecord | None) -> bool:
     """Return whether the broker's record under a FlowRun's name must describe that FlowRun."""
     if not _has_result(entry):
         return False
@@ -144,7 +144,7 @@ def _needs_record(entry: Entry, stored: KnownRecord | None) -> bool:
     return entry.is_recorded and bool(entry.flow_id)
 
 
-def _must_keep(entry: Entry, stored: KnownRecord | None) -> bool:
+def _must_keep(entry: ResourceSummary, stored: KnownRecord | None) -> bool:
     if entry.keeps_record:
         return True
     # A misspelling must not end the protection.
@@ -153,7 +153,7 @@ def _must_keep(entry: Entry, stored: KnownRecord | None) -> bool:
 
 
 async def _remove_unclaimed(
-    ctx: Context, namespace: str, known: _Mirror, entries: Mapping[str, Entry]
+    ctx: Context, namespace: str, known: _Mirror, entries: Mapping[str, ResourceSummary]
 ) -> None:
     """Remove the records that ended with their FlowRuns, and drop kept ones from the mirror."""
     unclaimed = {}
@@ -207,7 +207,7 @@ def _summary(record: RunRecord, *, is_restored: bool = False) -> KnownRecord:
     return KnownRecord(record.uid, record.flow_id, is_restored, record.kept, record.failure_reason)
 
 
-def _from_status(entry: Entry, *, is_kept: bool) -> RunRecord:
+def _from_status(entry: ResourceSummary, *, is_kept: bool) -> RunRecord:
     record = RunRecord(
         namespace=entry.key.namespace,
         name=entry.key.name,

@@ -16,14 +16,14 @@ from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.registry import PollResult
 from anvilmq_operator.controllers.runs import records
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import verdicts
+from anvilmq_operator.plan import diagnoses
 from anvilmq_operator.plan.definitions import definition
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.notices import notices
 from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.plan.runs import policy
 from anvilmq_operator.plan.runs import records as record_rules
 from anvilmq_operator.plan.runs import run as plan
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_pods import attempt
@@ -62,7 +62,7 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
 
 
 async def _carry_out(
-    ctx: Context, key: model.Key, resource: model.Resource, step: plan.Step
+    ctx: Context, key: model.Key, resource: model.Resource, step: plan.RunAction
 ) -> None:
     """Write the status that `step` asks for, then submit the FlowRun or record and expire it."""
     if step.status is not None:
@@ -191,7 +191,7 @@ async def cancel_deleted(ctx: Context, resource: model.Resource) -> None:
 
 async def _prepare_step_from_record(
     ctx: Context, key: model.Key, resource: model.Resource
-) -> plan.Step:
+) -> plan.RunAction:
     """Like `_prepare_step`, but show the recorded flow if the FlowRun has already started one."""
     now_ms = ctx.clock.wall_ms()
     broker = await ctx.broker(key.namespace)
@@ -202,21 +202,21 @@ async def _prepare_step_from_record(
     try:
         record = await records.find(ctx, resource)
         if record is not None and record.uid != resource.uid:
-            if (verdict := record_rules.missing_policy(resource, record)) is not None:
-                return plan.Step(status=plan.awaiting_policy(resource, verdict, now_ms))
+            if (diagnosis := record_rules.missing_policy(resource, record)) is not None:
+                return plan.RunAction(status=plan.awaiting_policy(resource, diagnosis, now_ms))
             record = None
         if record is not None and record_rules.has_result(record):
             can_retry = await _is_cancelled_but_stored(ctx, record)
             status = record_rules.status_of(resource, record, now_ms, can_retry=can_retry)
-            return plan.Step(status=status)
+            return plan.RunAction(status=status)
         step = await _prepare_step(ctx, key, resource, broker, is_unsubmitted=record is not None)
         # After an earlier submission, a record without a flow could be untrue.
         if step.submit and is_new:
             await records.announce(ctx, resource)
     except errors.AnvilError as error:
         ctx.retry_resync(key.namespace)
-        verdict = Verdict(Reason.BROKER_NOT_READY, f"cannot check whether it has run: {error}")
-        return plan.Step(status=plan.waiting(resource, verdict, now_ms))
+        diagnosis = Diagnosis(Reason.BROKER_NOT_READY, f"cannot check whether it has run: {error}")
+        return plan.RunAction(status=plan.waiting(resource, diagnosis, now_ms))
     return step
 
 
@@ -234,7 +234,7 @@ async def _prepare_step(
     broker: BrokerView,
     *,
     is_unsubmitted: bool = False,
-) -> plan.Step:
+) -> plan.RunAction:
     """Decide on a FlowRun's next action. The caller writes the step's status and submits the run.
 
     If the step asks for it, this queues the creation of a default Broker, or a later check.
@@ -255,7 +255,7 @@ async def _prepare_step(
     )
     if step.submit and (earlier_run := ctx.run_line.find_ahead(key)):
         # Wait instead, because that run must be submitted first.
-        step = plan.Step(status=plan.behind(resource, earlier_run, ctx.clock.wall_ms()))
+        step = plan.RunAction(status=plan.behind(resource, earlier_run, ctx.clock.wall_ms()))
     if step.needs_broker:
         ctx.needs_broker(key.namespace)
     if step.recheck_ms is not None:
@@ -370,7 +370,7 @@ async def _was_retried_since_poll(ctx: Context, resource: model.Resource) -> boo
 
 def _is_rejection(error: errors.AnvilError) -> bool:
     transient = (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
-    return verdicts.from_error(error).reason not in transient
+    return diagnoses.from_error(error).reason not in transient
 
 
 async def _report_deleting(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> None:
@@ -386,19 +386,19 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
         flow_id = await _run(ctx, resource)
     except model.Malformed as error:
         status = plan.rejected(
-            resource, Verdict(Reason.INVALID_SPEC, str(error)), ctx.clock.wall_ms()
+            resource, Diagnosis(Reason.INVALID_SPEC, str(error)), ctx.clock.wall_ms()
         )
     except errors.AnvilError as error:
-        verdict = verdicts.from_error(error)
-        if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
+        diagnosis = diagnoses.from_error(error)
+        if diagnosis.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
             # An early resync of the namespace queues this run again.
             ctx.retry_resync(resource.key.namespace)
         # If only this template is the problem, the runs of other templates need not wait behind
         # this one.
         ctx.run_line.note_rejection(
-            resource.key, is_rejected=verdict.reason is Reason.TEMPLATE_NOT_READY
+            resource.key, is_rejected=diagnosis.reason is Reason.TEMPLATE_NOT_READY
         )
-        status = plan.rejected(resource, verdict, ctx.clock.wall_ms())
+        status = plan.rejected(resource, diagnosis, ctx.clock.wall_ms())
     else:
         ctx.reset_resync_backoff(resource.key.namespace)
         status = plan.submitted(resource, flow_id, ctx.clock.wall_ms())

@@ -6,11 +6,11 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube
 from anvilmq_operator.controllers.context import CRONJOBS, Context
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Condition, Reason
 
 
-async def obstacle(ctx: Context, scheduler: model.Resource) -> Verdict | None:
+async def obstacle(ctx: Context, scheduler: model.Resource) -> Diagnosis | None:
     """Return why a scheduler must wait for a CronJob, or None if it need not. Raises KubeError."""
     key = scheduler.key
     if not _would_become_active(scheduler):
@@ -22,7 +22,7 @@ async def obstacle(ctx: Context, scheduler: model.Resource) -> Verdict | None:
         f"waiting until CronJob {key.name} is suspended or deleted, so that its work does not run "
         "twice; if the two are unrelated, rename one of them"
     )
-    return Verdict(Reason.CRON_JOB_ACTIVE, message)
+    return Diagnosis(Reason.CRON_JOB_ACTIVE, message)
 
 
 async def refresh(ctx: Context, namespace: str) -> None:

@@ -13,7 +13,7 @@ from anvilmq_operator.controllers.definitions.base import Kind
 from anvilmq_operator.controllers.schedulers import cronjobs, tick_warnings, triggers
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.definitions import definition as plan
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
@@ -28,7 +28,7 @@ class SchedulerKind(Kind):
         super().__init__(ctx, resource, broker)
         self._entry = ctx.registry.entries.get(resource.key)
 
-    async def obstacle(self) -> Verdict | None:
+    async def obstacle(self) -> Diagnosis | None:
         return await cronjobs.obstacle(self.ctx, self.resource)
 
     async def upsert(self) -> tuple[plan.Stored, types_pb2.UpsertOutcome]:
@@ -39,7 +39,7 @@ class SchedulerKind(Kind):
         try:
             response = await ctx.brokers.call(self.namespace, Admin.upsert_scheduler, request)
         except errors.InvalidArgument as error:
-            if self.verdict(error).reason is Reason.DEPENDENCY_CYCLE:
+            if self.diagnosis(error).reason is Reason.DEPENDENCY_CYCLE:
                 ctx.registry.in_cycles.add(self.resource.key)
             raise
         await tick_warnings.post(ctx, self.resource, response.warnings)

@@ -17,7 +17,7 @@ from anvilmq_operator.controllers.templates import revisions
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_operator.plan.definitions.definition import Stored
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.view import BrokerView
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import flow_template_service_pb2, types_pb2
@@ -175,12 +175,14 @@ class TemplateKind(Kind):
         warnings = pitfalls.warnings(model.FLOW_TEMPLATE, self.resource.spec, templates)
         return [warning[: conditions.MAX_MESSAGE] for warning in warnings]
 
-    def verdict(self, error: errors.AnvilError) -> Verdict:
+    def diagnosis(self, error: errors.AnvilError) -> Diagnosis:
         """Also name the node at fault."""
-        verdict = super().verdict(error)
+        diagnosis = super().diagnosis(error)
         if not isinstance(error, errors.CallError):
-            return verdict
+            return diagnosis
         node = definitions.node_at_fault(
             model.parse(self.resource.spec, TemplateSpec).nodes, error.fields
         )
-        return Verdict(verdict.reason, f"node {node}: {verdict.message}") if node else verdict
+        return (
+            Diagnosis(diagnosis.reason, f"node {node}: {diagnosis.message}") if node else diagnosis
+        )

@@ -34,7 +34,7 @@ from anvilmq_operator.settings import Settings
 from anvilmq_operator.telemetry import Telemetry
 
 
-class Step(msgspec.Struct, frozen=True):
+class UpgradeStage(msgspec.Struct, frozen=True):
     """The image and defaults for a reconciliation. During a backup, they are the previous ones."""
 
     image: str
@@ -211,7 +211,9 @@ class Upgrades:
                     if other.member.schema > (known or self._policy.schema):
                         self._queue(model.broker_key(namespace))
 
-    def advance(self, observed: Observed, spec: model.BrokerSpec, *, is_running: bool) -> Step:
+    def advance(
+        self, observed: Observed, spec: model.BrokerSpec, *, is_running: bool
+    ) -> UpgradeStage:
         """Move a Broker's upgrade forward, and return what it must use now.
 
         The caller must save the status from `with_records` before it changes the workload.
@@ -253,7 +255,7 @@ class Upgrades:
         if is_backing_up or not decision.gets_defaults:
             defaults = paced_defaults.with_values(defaults, followed.held)
         image = member.image if is_backing_up else decision.image
-        return Step(image, defaults, condition, is_backing_up)
+        return UpgradeStage(image, defaults, condition, is_backing_up)
 
     def note_workload(self, observed: Observed) -> None:
         """Record the image and the defaults that a Broker has at the end of a reconciliation."""

@@ -17,7 +17,7 @@ from anvilmq_operator.plan import blockers, deadlines, pods, rollout, view
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import data_loss, database, migration
 from anvilmq_operator.plan.brokers.restore import Restore
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens
@@ -72,7 +72,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
     version: str = ""
     acted: bool = False
-    stalled: Verdict | None = None
+    stalled: Diagnosis | None = None
     rotating: bool = False
     storage: GetStorageInfoResponse | None = None
     connection_error: str = ""
@@ -208,9 +208,9 @@ def _latest_backup(
     return previous
 
 
-def stalled(broker: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
+def stalled(broker: model.Resource, diagnosis: Diagnosis, now_ms: int) -> dict[str, Any]:
     """Build the status of a Broker that cannot be reconciled until the user fixes a problem."""
-    desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
+    desired = conditions.stalled(Condition.READY, diagnosis.reason, diagnosis.message)
     return view.with_conditions(broker, (*desired, *_unchanged(broker)), now_ms)
 
 

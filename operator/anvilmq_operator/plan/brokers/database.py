@@ -11,7 +11,7 @@ import msgspec
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.brokers.broker import Observed
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import DATABASE_PROBLEMS, Condition, Reason, Status
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.postgres import CA_VOLUME
@@ -78,13 +78,13 @@ def condition(observed: Observed, reports: Sequence[ReplicaReport]) -> DesiredCo
     )
 
 
-def problem(observed: Observed, reports: Sequence[ReplicaReport]) -> Verdict | None:
+def problem(observed: Observed, reports: Sequence[ReplicaReport]) -> Diagnosis | None:
     """Explain why a replica cannot use the database, or return None if no cause is known."""
     if message := missing_secret(observed.pod, observed.warning):
-        return Verdict(Reason.SECRET_MISSING, message)
+        return Diagnosis(Reason.SECRET_MISSING, message)
     reason, message = pods.termination_reason(observed.pod)
     if reason is not None and reason in DATABASE_PROBLEMS:
-        return Verdict(reason, message)
+        return Diagnosis(reason, message)
     for connection in (report.database for report in reports):
         if connection.available or connection.reason == "Connecting":
             continue
@@ -93,11 +93,13 @@ def problem(observed: Observed, reports: Sequence[ReplicaReport]) -> Verdict | N
             pods.with_spec_fields(connection.message),
         )
         if reason is Reason.DATABASE_AUTH_FAILED:
-            return Verdict(
+            return Diagnosis(
                 reason,
                 f"{message}; to load a new password, run `kubectl rollout restart deployment/{n.NAME}`",
             )
-        return Verdict(Reason.DATABASE_UNUSABLE if reason else Reason.DATABASE_UNREACHABLE, message)
+        return Diagnosis(
+            Reason.DATABASE_UNUSABLE if reason else Reason.DATABASE_UNREACHABLE, message
+        )
     return None
 
 

@@ -20,7 +20,7 @@ from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import database
 from anvilmq_operator.plan.brokers.broker import Action, Manifest, Observed
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import statefulset
@@ -132,11 +132,13 @@ def progress(observed: Observed, broker: EffectiveBroker) -> Progress | None:
     return Progress(phase, f"{_DESCRIPTIONS[phase]}: {cause}" if cause else _DESCRIPTIONS[phase])
 
 
-def obstacle(observed: Observed, broker: EffectiveBroker) -> Verdict | None:
+def obstacle(observed: Observed, broker: EffectiveBroker) -> Diagnosis | None:
     """Return the problem that the user must fix before a needed migration can finish."""
     if state := progress(observed, broker):
         return (
-            Verdict(Reason.MIGRATION_FAILED, state.message) if state.phase is Phase.FAILED else None
+            Diagnosis(Reason.MIGRATION_FAILED, state.message)
+            if state.phase is Phase.FAILED
+            else None
         )
     if broker.uses_postgres:
         message = (
@@ -145,7 +147,7 @@ def obstacle(observed: Observed, broker: EffectiveBroker) -> Verdict | None:
         )
     else:
         message = "the jobs are in PostgreSQL; set spec.storage.postgres, and add migrateToVolume to move them back"
-    return Verdict(Reason.MIGRATION_REQUIRED, message)
+    return Diagnosis(Reason.MIGRATION_REQUIRED, message)
 
 
 def status_fields(observed: Observed, broker: EffectiveBroker) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from anvilmq_manifests.definitions import spec_hash
 from anvilmq_manifests.specs import ManifestError, TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
-from anvilmq_operator.plan import blockers, deadlines, verdicts, view
+from anvilmq_operator.plan import blockers, deadlines, diagnoses, view
 from anvilmq_operator.plan.schedulers import run_health
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
@@ -36,11 +36,11 @@ class Stored(msgspec.Struct, frozen=True):
     problem_message: str = ""
     health: types_pb2.RunHealth | None = None
     """None unless this is a scheduler and the broker is new enough to report results."""
-    blocker: verdicts.Verdict | None = None
+    blocker: diagnoses.Diagnosis | None = None
     """The cause that blocks the scheduler's latest run. Only a resync looks this up."""
     slot_wait: str = ""
     """The latest run's place in line for a concurrency slot. Only a resync looks this up."""
-    hazard: verdicts.Verdict | None = None
+    hazard: diagnoses.Diagnosis | None = None
     """A refused pod or an active CronJob, either of which threatens the scheduler's next run."""
     warnings: tuple[str, ...] | None = None
     """The warnings about a template, if the broker has just checked it."""
@@ -93,7 +93,7 @@ SCHEDULE_FIELDS: Final = tuple(schedule_fields(Stored(uid="", spec_hash="")))
 """The names of those fields. Writes that change only them are rate-limited."""
 
 
-class Step(msgspec.Struct, frozen=True):
+class DefinitionAction(msgspec.Struct, frozen=True):
     """The next action for a definition.
 
     Attributes:
@@ -125,7 +125,7 @@ def decide(
     now_ms: int,
     *,
     drifted: bool = False,
-) -> Step:
+) -> DefinitionAction:
     """Choose the next action for a definition.
 
     Args:
@@ -135,28 +135,28 @@ def decide(
         drifted: Whether the broker's copy is missing or differs from the applied spec.
     """
     if resource.deleting:
-        return Step()
+        return DefinitionAction()
     if resource.is_paused:
-        return Step(status=view.paused_status(resource, now_ms))
+        return DefinitionAction(status=view.paused_status(resource, now_ms))
     # `missing_cause` is set if the Broker does not exist and cannot be created. There is then no
     # Broker status to show the problem, so the definition must stop being Ready to show it.
     synced = is_applied(resource) and not broker.missing_cause
     # Send an applied definition again only if the broker's copy differs.
     if synced and not drifted:
-        return Step(status=_synced_status(resource, stored, now_ms))
+        return DefinitionAction(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
     if obstacle is not None:
         # An applied definition stays Ready during an outage. The Broker's status reports the
         # outage.
         status = None if synced else waiting(resource, *obstacle, now_ms)
-        return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
+        return DefinitionAction(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if too_old := _too_old(resource, broker):
-        return Step(status=failed(resource, too_old, now_ms))
+        return DefinitionAction(status=failed(resource, too_old, now_ms))
     is_same_as_rejected_request = rejected == rejection(resource, broker)
     if is_same_as_rejected_request and _is_stalled(resource):
         # Sending it again would not help, and the status already shows the rejection.
-        return Step()
-    return Step(send=True)
+        return DefinitionAction()
+    return DefinitionAction(send=True)
 
 
 def is_applied(resource: model.Resource) -> bool:
@@ -174,14 +174,14 @@ def is_changed(resource: model.Resource) -> bool:
     return resource.status.get("appliedHash") != spec_hash(resource.key.name, resource.spec)
 
 
-def check_references(resource: model.Resource) -> verdicts.Verdict | None:
+def check_references(resource: model.Resource) -> diagnoses.Diagnosis | None:
     """Reject a new or changed spec in which a reference would stay as text."""
     if not is_changed(resource):
         return None
     try:
         pitfalls.check(resource.key.kind, resource.spec)
     except ManifestError as error:
-        return verdicts.Verdict(Reason.INVALID_SPEC, f"spec.{error}")
+        return diagnoses.Diagnosis(Reason.INVALID_SPEC, f"spec.{error}")
     except msgspec.ValidationError:
         pass  # Converting the spec reports this, with its field.
     return None
@@ -204,18 +204,18 @@ def uses_templates(resource: model.Resource) -> bool:
     return resource.key.kind == model.JOB_SCHEDULER and "flow" in resource.spec
 
 
-def needs_own_edit(resource: model.Resource, verdict: verdicts.Verdict) -> bool:
+def needs_own_edit(resource: model.Resource, diagnosis: diagnoses.Diagnosis) -> bool:
     """Return whether only an edit of this definition can fix its rejection.
 
     That is not so for a name conflict, or for a definition that refers to a template. Editing the
     conflicting resource or the template may fix those.
     """
-    return verdict.reason is not Reason.NAME_CONFLICT and not uses_templates(resource)
+    return diagnosis.reason is not Reason.NAME_CONFLICT and not uses_templates(resource)
 
 
 def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, Any]:
     """Build the status of a definition that the broker has stored."""
-    problem = verdicts.from_problem(stored.problem_reason, stored.problem_message)
+    problem = diagnoses.from_problem(stored.problem_reason, stored.problem_message)
     if problem is not None:
         status = with_condition(
             resource, failed(resource, problem, now_ms), view.suspended(resource), now_ms
@@ -225,12 +225,12 @@ def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, 
     return _with_hash(resource, _ready(resource, now_ms, finished=finished), stored, now_ms)
 
 
-def failed(resource: model.Resource, verdict: verdicts.Verdict, now_ms: int) -> dict[str, Any]:
+def failed(resource: model.Resource, diagnosis: diagnoses.Diagnosis, now_ms: int) -> dict[str, Any]:
     """Build the status of a definition that the broker rejected or cannot run."""
-    if verdict.needs_user_action:
-        desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
+    if diagnosis.needs_user_action:
+        desired = conditions.stalled(Condition.READY, diagnosis.reason, diagnosis.message)
         return _with_readiness(resource, (*desired, view.still_suspended(resource)), now_ms)
-    return waiting(resource, verdict.reason, verdict.message, now_ms)
+    return waiting(resource, diagnosis.reason, diagnosis.message, now_ms)
 
 
 def waiting(resource: model.Resource, reason: Reason, message: str, now_ms: int) -> dict[str, Any]:
@@ -316,7 +316,7 @@ def _obstacle(
     )
 
 
-def _too_old(resource: model.Resource, broker: BrokerView) -> verdicts.Verdict | None:
+def _too_old(resource: model.Resource, broker: BrokerView) -> diagnoses.Diagnosis | None:
     return view.too_old(broker, definitions.new_fields(resource))
 
 

@@ -43,7 +43,7 @@ _ENDED_BROKER_PREDICATES: Final = {
 _UNHEALTHY_STATES: Final = {model.BROKER: "not ready", model.FLOW_RUN: "stuck"}
 
 
-class Run(msgspec.Struct, frozen=True):
+class RunDetails(msgspec.Struct, frozen=True):
     """The broker's details of a change's run. `date` is set only if a scheduler started it."""
 
     is_flow: bool = True
@@ -64,7 +64,7 @@ class Notice(msgspec.Struct, frozen=True):
 
     namespace: str
     changes: Sequence[Change]
-    runs: Mapping[str, Run]
+    runs: Mapping[str, RunDetails]
     reports: Sequence[Report] = ()
     cluster: str = ""
     dashboard_url: str = ""
@@ -98,23 +98,25 @@ def _rank(change: Change) -> int:
     return 1 if change.is_problem else _RECOVERY_RANK
 
 
-def describe_flow(flow: flow_service_pb2.GetFlowResponse, files_expire_ms: int = 0) -> Run:
+def describe_flow(flow: flow_service_pb2.GetFlowResponse, files_expire_ms: int = 0) -> RunDetails:
     """Describe a run that is a flow: the dotted path of its failed step, when its files expire
     and, if a scheduler started it, its date.
     """
     date = flow.run_time.date if flow.root.job.scheduler else ""
-    return Run(
+    return RunDetails(
         step=".".join(_failed_path(flow.root))[:_MAX_STEP],
         date=date,
         files_expire_at=conditions.rfc3339(files_expire_ms) if files_expire_ms else "",
     )
 
 
-def describe_job(job: types_pb2.Job) -> Run:
+def describe_job(job: types_pb2.Job) -> RunDetails:
     """Describe a scheduler's run that is a single job. A job has no time zone, so this gives its
     time in UTC.
     """
-    return Run(is_flow=False, date=conditions.rfc3339(job.tick_at_ms) if job.tick_at_ms else "")
+    return RunDetails(
+        is_flow=False, date=conditions.rfc3339(job.tick_at_ms) if job.tick_at_ms else ""
+    )
 
 
 def _failed_path(node: flow_service_pb2.FlowTree) -> list[str]:
@@ -204,7 +206,7 @@ def _line(notice: Notice, change: Change, format: Format) -> str:
     if change.reason == Reason.OVERDUE and change.subject.awaited_input:
         sentences.append(f"It waits for {harmless_prose(change.subject.awaited_input)}.")
     if change.run_id:
-        sentences.append(_run_sentence(change, notice.runs.get(change.run_id, Run())))
+        sentences.append(_run_sentence(change, notice.runs.get(change.run_id, RunDetails())))
     url = _url(notice, change)
     if not url:
         sentences.append(f"Run {_command(notice, change)}.")
@@ -239,7 +241,7 @@ def _ended_predicate(change: Change) -> str:
     return f"was {_UNHEALTHY_STATES.get(change.subject.key.kind, 'unhealthy')}"
 
 
-def _run_sentence(change: Change, run: Run) -> str:
+def _run_sentence(change: Change, run: RunDetails) -> str:
     """Return the sentence that says that the change's run has failed, and at which step, or else
     that it is stuck.
     """
@@ -276,7 +278,7 @@ def _command(notice: Notice, change: Change) -> str:
     if is_in_status or not change.run_id:
         return f"`kubectl describe {kind.lower()} {subject.key.name}`"
     # A run that the broker could not describe is assumed to be a flow.
-    noun = "flow" if notice.runs.get(change.run_id, Run()).is_flow else "job"
+    noun = "flow" if notice.runs.get(change.run_id, RunDetails()).is_flow else "job"
     return f"`anvilmq {noun} get {change.run_id}`"
 
 
@@ -287,7 +289,7 @@ def _url(notice: Notice, change: Change) -> str:
     base = notice.dashboard_url.replace("{namespace}", notice.namespace).rstrip("/")
     # If the broker could not describe the run, guess its type. A scheduler's run may be a job or a
     # flow, so it gets the job page, which can show either. Any other run is a flow.
-    guess = Run(is_flow=change.subject.key.kind != model.JOB_SCHEDULER)
+    guess = RunDetails(is_flow=change.subject.key.kind != model.JOB_SCHEDULER)
     run = notice.runs.get(change.run_id, guess)
     return f"{base}/{'flows' if run.is_flow else 'jobs'}/{change.run_id}"
 
@@ -302,7 +304,7 @@ def _entry(notice: Notice, change: Change) -> dict[str, Any]:
         "isProblem": change.is_problem,
         "time": conditions.rfc3339(change.at_ms),
     }
-    run = notice.runs.get(change.run_id, Run())
+    run = notice.runs.get(change.run_id, RunDetails())
     # A FlowRun is a single run, so it has no count of failed runs.
     is_counted = change.topic is Topic.FAILED_RUNS and key.kind != model.FLOW_RUN
     error = commands.with_namespace(change.message, key.namespace)

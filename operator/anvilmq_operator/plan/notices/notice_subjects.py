@@ -34,7 +34,7 @@ _CAUSED_BY_USER: Final = (
 
 
 class Health(Enum):
-    """The verdict of a resource's conditions. UNKNOWN is neither a problem nor a recovery."""
+    """What a resource's conditions say. UNKNOWN is neither a problem nor a recovery."""
 
     HEALTHY = auto()
     UNHEALTHY = auto()

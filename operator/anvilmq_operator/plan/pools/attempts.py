@@ -11,7 +11,7 @@ from anvilmq_handlers.output import with_detail
 from anvilmq_operator import conditions
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
-from anvilmq_pods.attempt import DISRUPTION, FAILURE, SUCCESS, VERDICT, AttemptId
+from anvilmq_pods.attempt import DISRUPTION, FAILURE, RUNNER_FAILURE, SUCCESS, AttemptId
 from anvilmq_pods.pod_status import (
     Failure,
     container_state,
@@ -23,7 +23,7 @@ from anvilmq_pods.pod_status import (
 from anvilmq_proto.v1 import types_pb2
 
 
-class _Verdict(msgspec.Struct, frozen=True):
+class _SavedFailure(msgspec.Struct, frozen=True):
     reason: str
     permanent: bool
 
@@ -65,7 +65,7 @@ def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
         pods.is_deleting(job) or finished_condition(job) is not None or exceeded_deadline(job)
     )
     # A runner adds one of these annotations when it stops the Job's pods.
-    is_halted = any(_annotation(job, name) for name in (VERDICT, DISRUPTION, SUCCESS))
+    is_halted = any(_annotation(job, name) for name in (RUNNER_FAILURE, DISRUPTION, SUCCESS))
     if is_ending or is_halted:
         return False
     return not any(pods.is_deleting(pod) or is_finished(pod) for pod in job_pods)
@@ -244,22 +244,22 @@ def recorded_failure(job: Live) -> Failure | None:
         return None
 
 
-def verdict_record(error: HandlerFailed) -> dict[str, str]:
-    """Return the Job annotation that saves why a runner failed the attempt, for `recorded_verdict`
-    to read.
-    """
-    return {VERDICT: msgspec.json.encode(_Verdict(error.reason, error.permanent)).decode()}
+def runner_failure_record(error: HandlerFailed) -> dict[str, str]:
+    """Return the Job annotation that saves why a runner failed the attempt."""
+    return {
+        RUNNER_FAILURE: msgspec.json.encode(_SavedFailure(error.reason, error.permanent)).decode()
+    }
 
 
-def recorded_verdict(job: Live) -> HandlerFailed | None:
+def recorded_runner_failure(job: Live) -> HandlerFailed | None:
     """Return the error with which a runner has already failed the Job's attempt, or None if none is
     saved on it.
     """
     try:
-        verdict = msgspec.json.decode(_annotation(job, VERDICT), type=_Verdict)
+        saved = msgspec.json.decode(_annotation(job, RUNNER_FAILURE), type=_SavedFailure)
     except msgspec.DecodeError:
         return None
-    return HandlerFailed(verdict.reason, permanent=verdict.permanent)
+    return HandlerFailed(saved.reason, permanent=saved.permanent)
 
 
 def should_report_failure(job: Live, job_pods: Sequence[Live]) -> bool:

@@ -8,9 +8,9 @@ from typing import Any, Final
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import deadlines, pods, rollout, view
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.plan.pools.scaling import Demand
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 
 MAX_START_MS: Final = 300_000
@@ -23,12 +23,12 @@ _NORMAL_WAITS: Final = ("ContainerCreating", "PodInitializing")
 CURRENT: Final = DesiredCondition(Condition.UP_TO_DATE, Status.TRUE, Reason.CURRENT)
 
 
-def failure(deployment: Live, workers: Iterable[Live], now_ms: int) -> Verdict | None:
+def failure(deployment: Live, workers: Iterable[Live], now_ms: int) -> Diagnosis | None:
     """Explain why a worker cannot run, unless it is only slow to start."""
     if message := rollout.creation_error(deployment):
-        return Verdict(Reason.WORKER_FAILED, message)
+        return Diagnosis(Reason.WORKER_FAILED, message)
     message = crash(workers, now_ms)
-    return Verdict(Reason.WORKER_FAILED, message) if message else None
+    return Diagnosis(Reason.WORKER_FAILED, message) if message else None
 
 
 def crash(workers: Iterable[Live], now_ms: int) -> str:
@@ -65,7 +65,7 @@ def with_warnings(status: dict[str, Any], warnings: Sequence[str]) -> dict[str, 
     return others | {"warnings": shortened}
 
 
-def overdue(deployment: Live, workers: Sequence[Live], cause: str, now_ms: int) -> Verdict | None:
+def overdue(deployment: Live, workers: Sequence[Live], cause: str, now_ms: int) -> Diagnosis | None:
     """Report a pool that has had no ready worker for too long, because its schedulers do not."""
     created_ms = [
         conditions.parse_ms(worker["metadata"]["creationTimestamp"]) or now_ms for worker in workers
@@ -74,7 +74,7 @@ def overdue(deployment: Live, workers: Sequence[Live], cause: str, now_ms: int) 
         return None
     if now_ms - min(created_ms, default=now_ms) < MAX_START_MS:
         return None
-    return Verdict(
+    return Diagnosis(
         Reason.WORKER_FAILED, f"no worker is ready: {cause or 'check that it can reach the broker'}"
     )
 
@@ -97,7 +97,7 @@ def build(
     resource: model.Resource,
     deployment: Live | None,
     demand: Demand | None,
-    problem: Verdict | None,
+    problem: Diagnosis | None,
     waiting_for: str,
     now_ms: int,
 ) -> dict[str, Any]:
@@ -131,7 +131,7 @@ def build(
 
 
 def _problem_conditions(
-    resource: model.Resource, problem: Verdict, now_ms: int
+    resource: model.Resource, problem: Diagnosis, now_ms: int
 ) -> tuple[DesiredCondition, ...]:
     if problem.reason in STALLED:
         return conditions.stalled(Condition.READY, problem.reason, problem.message)

@@ -7,7 +7,7 @@ applied a Broker. Until then, a FlowRun with the policy KeepOutcome does not sta
 from typing import Final
 
 from anvilmq_operator import conditions, model
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Condition, Reason
 
 _APPLYING_MANAGERS: Final = frozenset(
@@ -22,12 +22,12 @@ _APPLYING_MANAGERS: Final = frozenset(
     }
 )
 """The field managers that show that a user has applied a Broker, even one with an empty spec."""
-_CHECKING: Final = Verdict(
+_CHECKING: Final = Diagnosis(
     Reason.BROKER_NOT_READY,
     "waiting for the operator to check that the broker's database is complete; "
     "see `kubectl describe brokers.anvilmq.io default`",
 )
-_UNCONFIRMED: Final = Verdict(
+_UNCONFIRMED: Final = Diagnosis(
     Reason.EARLIER_RUN_UNKNOWN,
     "the operator created this namespace's Broker without backups, so it cannot tell whether this "
     "FlowRun has run before; apply a Broker named default, with an empty spec in a first "
@@ -35,11 +35,11 @@ _UNCONFIRMED: Final = Verdict(
 )
 
 
-def cause(broker: model.Resource) -> Verdict | None:
+def cause(broker: model.Resource) -> Diagnosis | None:
     """Return why a Broker's records may be incomplete, or None if they can be trusted."""
     database = broker.status.get("database", {})
     if database.get("reason") in (Reason.BACKUP_NOT_RESTORED, Reason.DATABASE_REPLACED):
-        return Verdict(
+        return Diagnosis(
             Reason.EARLIER_RUN_UNKNOWN,
             f"the Broker reports {database['reason']}, so it cannot tell whether this FlowRun has "
             "run before; restore a backup or acknowledge the database, as shown by "

@@ -7,7 +7,7 @@ from typing import Final
 from anvilmq_manifests import recreate_policy
 from anvilmq_manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
 from anvilmq_operator import model
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Reason
 
 NOT_SET: Final = ""
@@ -34,10 +34,10 @@ def accepts_earlier_outcome(resource: model.Resource) -> bool:
     return of(resource) in (KEEP_OUTCOME, NOT_SET)
 
 
-def obstacle(value: str) -> Verdict | None:
+def obstacle(value: str) -> Diagnosis | None:
     """Return why a policy cannot take effect, or None if no reason is known."""
     if problem := recreate_policy.value_problem(value):
-        return Verdict(Reason.INVALID_RECREATE_POLICY, f"the annotation {ANNOTATION} {problem}")
+        return Diagnosis(Reason.INVALID_RECREATE_POLICY, f"the annotation {ANNOTATION} {problem}")
     return None
 
 

@@ -12,8 +12,8 @@ from typing import Any
 from anvilmq_manifests.definitions import spec_hash
 from anvilmq_manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
 from anvilmq_operator import conditions, model
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.runs import policy, run
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import UNSUCCESSFUL, Reason
 from anvilmq_proto.v1.system_service_pb2 import RunRecord
 
@@ -75,7 +75,7 @@ def earlier_run(resource: model.Resource, records: Iterable[RunRecord]) -> RunRe
     return max(matches, key=lambda record: bool(record.flow_id), default=None)
 
 
-def missing_policy(resource: model.Resource, earlier: RunRecord) -> Verdict | None:
+def missing_policy(resource: model.Resource, earlier: RunRecord) -> Diagnosis | None:
     """Return why a recreated FlowRun must wait for a policy, or None if it need not."""
     if policy.of(resource) or not earlier.flow_id:
         return None
@@ -84,7 +84,7 @@ def missing_policy(resource: model.Resource, earlier: RunRecord) -> Verdict | No
         f"set the annotation {ANNOTATION} to {KEEP_OUTCOME} to accept its outcome, "
         f"or to {RUN_AGAIN} to repeat its work"
     )
-    return Verdict(Reason.RECREATE_POLICY_REQUIRED, message)
+    return Diagnosis(Reason.RECREATE_POLICY_REQUIRED, message)
 
 
 def describe_takeover(resource: model.Resource, record: RunRecord) -> str:

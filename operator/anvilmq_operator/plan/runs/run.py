@@ -9,9 +9,9 @@ import msgspec
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import deadlines, view
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.plan.runs import policy
 from anvilmq_operator.plan.runs.steps import Statuses
-from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import UNSUCCESSFUL, WAITING, Condition, Reason, Status
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
@@ -32,7 +32,7 @@ _ARGO_CD_MANAGERS: Final = frozenset({"argocd-controller", "argocd-application-c
 """With Replace=true, Argo CD names no field manager, so Kubernetes uses the program's name."""
 
 
-class Step(msgspec.Struct, frozen=True):
+class RunAction(msgspec.Struct, frozen=True):
     """The next action for a FlowRun.
 
     Attributes:
@@ -73,20 +73,20 @@ def decide(
     now_ms: int,
     *,
     is_unsubmitted: bool = False,
-) -> Step:
+) -> RunAction:
     """Choose the next action for a FlowRun that is not being deleted.
 
     `is_unsubmitted` means that the broker's record of the FlowRun proves that it has no flow.
     """
     if is_finished(resource):
-        return Step(expires_ms=_expires_ms(resource))
+        return RunAction(expires_ms=_expires_ms(resource))
     if resource.is_paused:
         # `is_unfinished` keeps Helm and Flux from treating the paused run as a success.
-        return Step(status=view.paused_status(resource, now_ms, is_unfinished=True))
+        return RunAction(status=view.paused_status(resource, now_ms, is_unfinished=True))
     if flow_id(resource):
-        return Step()  # The flow is running, and the poller updates its status.
+        return RunAction()  # The flow is running, and the poller updates its status.
     if (status := _status_after_cluster_restore(resource, now_ms)) is not None:
-        return Step(status=status)
+        return RunAction(status=status)
     return _decide_submission(resource, broker, template, now_ms, is_unsubmitted=is_unsubmitted)
 
 
@@ -119,7 +119,7 @@ def _decide_submission(
     now_ms: int,
     *,
     is_unsubmitted: bool,
-) -> Step:
+) -> RunAction:
     """Choose whether a FlowRun without a flow ID is submitted, waits or fails.
 
     `status.submitTime` is written before the run is submitted. If it is already set, the outcome
@@ -134,22 +134,22 @@ def _decide_submission(
             "submission was not confirmed within 24 hours; "
             f"check whether the flow ran, then create {policy.replacement(resource)}"
         )
-        return Step(status=finished(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
+        return RunAction(status=finished(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
     if (obstacle := view.broker_obstacle(broker)) is not None:
-        status = waiting(resource, Verdict(*obstacle), now_ms)
-        return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
+        status = waiting(resource, Diagnosis(*obstacle), now_ms)
+        return RunAction(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if submitted_ms is not None:
-        return Step(submit=True)  # The flow may already exist, so the template is not checked.
-    if (verdict := policy.obstacle(policy.of(resource))) is not None:
-        return Step(status=awaiting_policy(resource, verdict, now_ms))
-    if policy.keeps_outcome(resource) and (verdict := broker.missing_records) is not None:
-        build_status = waiting if verdict.reason in WAITING else awaiting_policy
-        return Step(status=build_status(resource, verdict, now_ms))
+        return RunAction(submit=True)  # The flow may already exist, so the template is not checked.
+    if (diagnosis := policy.obstacle(policy.of(resource))) is not None:
+        return RunAction(status=awaiting_policy(resource, diagnosis, now_ms))
+    if policy.keeps_outcome(resource) and (diagnosis := broker.missing_records) is not None:
+        build_status = waiting if diagnosis.reason in WAITING else awaiting_policy
+        return RunAction(status=build_status(resource, diagnosis, now_ms))
     if (step := _await_version(resource, template, now_ms)) is not None:
         return step
     if (obstacle := _template_obstacle(template)) is not None:
-        return Step(status=waiting(resource, Verdict(*obstacle), now_ms))
-    return Step(status=submitting(resource, template.hash, now_ms), submit=True)
+        return RunAction(status=waiting(resource, Diagnosis(*obstacle), now_ms))
+    return RunAction(status=submitting(resource, template.hash, now_ms), submit=True)
 
 
 def _template_obstacle(template: TemplateView) -> tuple[Reason, str] | None:
@@ -163,7 +163,9 @@ def _template_obstacle(template: TemplateView) -> tuple[Reason, str] | None:
     return None
 
 
-def _await_version(resource: model.Resource, template: TemplateView, now_ms: int) -> Step | None:
+def _await_version(
+    resource: model.Resource, template: TemplateView, now_ms: int
+) -> RunAction | None:
     """Wait or fail, unless the template has the version that the run requires."""
     required = resource.spec["templateRef"].get("version")
     if not required or (template.version == required and template.hash):
@@ -174,19 +176,19 @@ def _await_version(resource: model.Resource, template: TemplateView, now_ms: int
     problem = f"version {required} of FlowTemplate {template.name}, which {actual}"
     timeout_s = resource.spec.get("versionTimeoutSeconds", VERSION_TIMEOUT_S)
     deadline_ms = (conditions.parse_ms(resource.created) or now_ms) + timeout_s * 1_000
-    verdict = Verdict(Reason.TEMPLATE_NOT_READY, f"waiting for {problem}")
+    diagnosis = Diagnosis(Reason.TEMPLATE_NOT_READY, f"waiting for {problem}")
     if now_ms < deadline_ms:
         # The run's own timeout applies, which can be longer than the deadline of other waits.
-        status = view.with_conditions(resource, conditions.waiting(_unfinished(verdict)), now_ms)
-        return Step(status=status, recheck_ms=deadline_ms)
+        status = view.with_conditions(resource, conditions.waiting(_unfinished(diagnosis)), now_ms)
+        return RunAction(status=status, recheck_ms=deadline_ms)
     if template.exists and template.version == required and not template.is_stuck:
         # The operator or the broker has been down, and the template is about to be applied.
-        return Step(status=waiting(resource, verdict, now_ms))
+        return RunAction(status=waiting(resource, diagnosis, now_ms))
     message = (
         f"waited {timeout_s} seconds for {problem}; apply that version, "
         f"then create {policy.replacement(resource)}"
     )
-    return Step(status=finished(resource, Reason.VERSION_NOT_APPLIED, message, now_ms))
+    return RunAction(status=finished(resource, Reason.VERSION_NOT_APPLIED, message, now_ms))
 
 
 def may_run_previous_release(resource: model.Resource, template: TemplateView) -> bool:
@@ -294,32 +296,32 @@ def submitted(resource: model.Resource, id: str, now_ms: int) -> dict[str, Any]:
     return _open(resource, Reason.RUNNING, "", now_ms) | {"flowId": id}
 
 
-def rejected(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
+def rejected(resource: model.Resource, diagnosis: Diagnosis, now_ms: int) -> dict[str, Any]:
     """Build the status for a submission that failed or has an unknown outcome."""
-    if verdict.reason not in WAITING:
+    if diagnosis.reason not in WAITING:
         # The spec is immutable, so this failure is permanent.
-        message = verdict.message.replace("parameters_json: ", "spec.params: ", 1)
+        message = diagnosis.message.replace("parameters_json: ", "spec.params: ", 1)
         return _without_submission(finished(resource, Reason.INVALID_PARAMETERS, message, now_ms))
-    status = waiting(resource, verdict, now_ms)
-    return _without_submission(status) if verdict.reason in _NOT_SUBMITTED else status
+    status = waiting(resource, diagnosis, now_ms)
+    return _without_submission(status) if diagnosis.reason in _NOT_SUBMITTED else status
 
 
-def waiting(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
+def waiting(resource: model.Resource, diagnosis: Diagnosis, now_ms: int) -> dict[str, Any]:
     """Build the status of a FlowRun that is waiting for its broker or template."""
-    main = _unfinished(verdict)
+    main = _unfinished(diagnosis)
     if is_started_hook(resource):
         return view.with_conditions(resource, conditions.waiting(main), now_ms)
     return view.with_conditions(resource, deadlines.waiting(resource, main, now_ms), now_ms)
 
 
 def interrupted(
-    resource: model.Resource, verdict: Verdict, broker: BrokerView, now_ms: int
+    resource: model.Resource, diagnosis: Diagnosis, broker: BrokerView, now_ms: int
 ) -> dict[str, Any]:
     """Build the status of a started FlowRun whose broker is unavailable.
 
     Its deadline counts from the start of the outage, because the flow may have run for hours.
     """
-    main = _unfinished(verdict)
+    main = _unfinished(diagnosis)
     if broker.outage_ms(now_ms) >= deadlines.DEADLINE_MS and not is_started_hook(resource):
         return view.with_conditions(resource, deadlines.exceeded(main), now_ms)
     return view.with_conditions(resource, conditions.waiting(main), now_ms)
@@ -334,10 +336,10 @@ def is_started_hook(resource: model.Resource) -> bool:
     return may_have_flow and view.is_hook(resource)
 
 
-def awaiting_policy(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
+def awaiting_policy(resource: model.Resource, diagnosis: Diagnosis, now_ms: int) -> dict[str, Any]:
     """Build the status of a FlowRun that is stalled until its recreate policy can be applied."""
-    main = _unfinished(verdict)
-    _, *others = conditions.stalled(Condition.SUCCEEDED, verdict.reason, verdict.message)
+    main = _unfinished(diagnosis)
+    _, *others = conditions.stalled(Condition.SUCCEEDED, diagnosis.reason, diagnosis.message)
     return view.with_conditions(resource, (main, *others), now_ms)
 
 
@@ -535,8 +537,10 @@ def _annotated_record(resource: model.Resource) -> Record | None:
     return record if record.name == resource.key.name else None
 
 
-def _unfinished(verdict: Verdict) -> DesiredCondition:
-    return DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
+def _unfinished(diagnosis: Diagnosis) -> DesiredCondition:
+    return DesiredCondition(
+        Condition.SUCCEEDED, Status.UNKNOWN, diagnosis.reason, diagnosis.message
+    )
 
 
 def _open(resource: model.Resource, reason: Reason, message: str, now_ms: int) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from anvilmq_monitoring.health import OLD_QUEUE_ADVICE
 from anvilmq_operator import conditions
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import blockers, view
-from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.plan.diagnoses import Diagnosis
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_proto.v1 import types_pb2
 
@@ -97,8 +97,8 @@ def overdue(at_ms: int, *, is_overdue: bool) -> DesiredCondition:
 
 def condition(
     health: types_pb2.RunHealth,
-    blocker: Verdict | None,
-    hazard: Verdict | None = None,
+    blocker: Diagnosis | None,
+    hazard: Diagnosis | None = None,
     slot_wait: str = "",
     *,
     is_flow: bool = False,

@@ -207,7 +207,7 @@ class _Child:
         with contextlib.suppress(EOFError, OSError):
             while True:
                 match connection.recv():
-                    case messages.Run() as run:
+                    case messages.StartJob() as run:
                         attempt = self._create_attempt(run)
                         self._requests.put((attempt, run.handler_module))
                     case messages.Interrupt(cause, text) if attempt is not None:
@@ -262,7 +262,7 @@ class _Child:
             if not isinstance(sys.exception(), Interrupted):
                 raise Interrupted(attempt.cause, attempt.cause_text)
 
-    def _create_attempt(self, run: messages.Run) -> Attempt:
+    def _create_attempt(self, run: messages.StartJob) -> Attempt:
         delivery = wire.Delivery.FromString(run.delivery)
         definition: Any = None  # The main thread looks it up, because that may import user code.
         return Attempt(

@@ -30,7 +30,7 @@ class Setup(NamedTuple):
     log_handlers: frozenset[str] = frozenset()
 
 
-class Run(NamedTuple):
+class StartJob(NamedTuple):
     delivery: bytes
     deadline_ms: int
     handler_module: str

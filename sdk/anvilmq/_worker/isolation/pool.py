@@ -120,7 +120,9 @@ class ProcessPool:
         if attempt.cause:  # The attempt was interrupted while the child was starting.
             return settlements.interrupted(attempt), 0
         module = attempt.definition.fn.__module__
-        child.send(messages.Run(attempt.delivery.SerializeToString(), attempt.deadline_ms, module))
+        child.send(
+            messages.StartJob(attempt.delivery.SerializeToString(), attempt.deadline_ms, module)
+        )
         child.job_count += 1
         notified, kill_at = False, math.inf
         sent_grace = messages.RestartGrace(0.0, 0.0, math.inf, attempt.deadline_ms)

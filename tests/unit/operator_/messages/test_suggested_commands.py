@@ -12,7 +12,12 @@ from tests.unit.operator_.restores.cluster import Cluster
 
 ROOT = Path(__file__).resolve().parents[4]
 OPERATOR = ROOT / "operator/anvilmq_operator"
-MESSAGE_SOURCES = [OPERATOR, ROOT / "broker/anvilmq_broker", ROOT / "sdk/anvilmq/tooling"]
+MESSAGE_SOURCES = [
+    OPERATOR,
+    ROOT / "broker/anvilmq_broker",
+    ROOT / "operations",
+    ROOT / "sdk/anvilmq/management",
+]
 RUNNER_SOURCES = [OPERATOR / "runner", ROOT / "pods/anvilmq_pods"]
 COMMAND = re.compile(r"(?<![\w./-])(?:kubectl|anvilmq) [a-zX-][^`;]*")
 WITHOUT_NAMESPACE = ("kubectl taint node", "anvilmq admin salvage")

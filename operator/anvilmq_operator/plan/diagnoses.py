@@ -11,7 +11,7 @@ from anvilmq import errors
 from anvilmq_operator.reasons import STALLED, Reason
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class Diagnosis(msgspec.Struct, frozen=True):
     """The condition reason and message for a failure."""
 
     reason: Reason
@@ -46,7 +46,7 @@ _BY_CLASS: Final[tuple[tuple[type[errors.AnvilError], Reason], ...]] = (
 )
 
 
-def from_error(error: errors.AnvilError) -> Verdict:
+def from_error(error: errors.AnvilError) -> Diagnosis:
     """Translate a failed call. Unrecognized errors are treated as a temporary broker outage."""
     reason = _BY_REASON.get(error.reason) if isinstance(error, errors.CallError) else None
     if reason is None:
@@ -54,14 +54,14 @@ def from_error(error: errors.AnvilError) -> Verdict:
             (mapped for kind, mapped in _BY_CLASS if isinstance(error, kind)),
             Reason.BROKER_NOT_READY,
         )
-    return Verdict(reason, _message(error))
+    return Diagnosis(reason, _message(error))
 
 
-def from_problem(reason: str, message: str) -> Verdict | None:
+def from_problem(reason: str, message: str) -> Diagnosis | None:
     """Translate the problem that the broker reports for a stored definition, if there is one."""
     if not reason:
         return None
-    return Verdict(_BY_REASON.get(reason, Reason.INVALID_SPEC), message or reason)
+    return Diagnosis(_BY_REASON.get(reason, Reason.INVALID_SPEC), message or reason)
 
 
 def _message(error: errors.AnvilError) -> str:
