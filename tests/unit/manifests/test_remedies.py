@@ -13,7 +13,7 @@ from anvilmq_local import bundle
 from anvilmq_manifests import pitfalls
 from anvilmq_manifests.specs import ManifestError
 from tests.support.manifests import env, resource, step, template, write
-from tests.unit.sdk.manifests.author import (
+from tests.unit.manifests.author import (
     AWKWARD,
     VOLUME,
     WHO,

@@ -13,7 +13,7 @@ from anvilmq import errors, testing
 from tests.support.manifests import container, resource, secret, step, template, write
 from tests.support.manifests import env as variables
 
-EXAMPLES = Path(__file__).parents[4] / "examples/migration"
+EXAMPLES = Path(__file__).parents[3] / "examples/migration"
 
 
 @pytest.fixture

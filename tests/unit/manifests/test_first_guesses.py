@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.support.manifests import container, env, resource, step, template
-from tests.unit.sdk.manifests.author import (
+from tests.unit.manifests.author import (
     AWKWARD,
     VOLUME,
     WHO,
