@@ -356,7 +356,7 @@ async def test_template_that_is_rendered_in_advance_gets_the_values_of_its_run(
     # The engine renders a large template on another thread, with markers for these values.
     await save_template(harness, shape([BASE | {field: holding(field, "$(run.id) $(run.time)")}]))
     saved = template.Template("t", harness.link.one(UpsertTemplate).spec, "", 0, 0)
-    run = template.Run(ids.encode(START_MS, 1), START_MS)
+    run = template.RunValues(ids.encode(START_MS, 1), START_MS)
     marked = run_markers.mark(run)
     in_advance = template.render(saved, "", marked, Limits())
     assert run_markers.fill(in_advance, marked, run) == template.render(saved, "", run, Limits())
