@@ -92,7 +92,7 @@ lint: docs ## Check style, types, imports, the gRPC API and the manual
 	@$(BIN)/python tools/proto.py --check
 
 docs: $(STAMP) ## Build the manual into build/docs and check its links
-	@$(BIN)/mkdocs build --strict
+	@$(BIN)/python tools/manual.py
 
 demo: cluster-prerequisites $(STAMP) ## Take a guided tour on a local kind cluster (needs Docker or Podman)
 	@$(CLUSTER) demo

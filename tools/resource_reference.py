@@ -12,6 +12,7 @@ import yaml
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 PAGE: Final = ROOT / "docs" / "reference" / "resources.md"
+EXAMPLES: Final = ROOT / "tools" / "resource_examples.yaml"
 KINDS: Final = ("brokers", "jobschedulers", "flowtemplates", "flowruns", "queues", "workerpools")
 """File names in crds/, in the order in which they appear on the page."""
 HEAD: Final = """\
@@ -49,23 +50,40 @@ def _section(definition: dict[str, Any], listed: dict[str, str]) -> str:
     (version,) = definition["spec"]["versions"]
     schema = version["schema"]["openAPIV3Schema"]
     columns = ", ".join(each["name"].upper() for each in version["additionalPrinterColumns"])
+    kind = definition["spec"]["names"]["kind"]
+    rows = list(_rows(kind, schema, listed))
+    status_rows = [row for row in rows if row.startswith(("| `status", "| **`status"))]
     parts = [
-        f"## {definition['spec']['names']['kind']}",
+        f"## {kind}",
         schema["description"],
+        f"```yaml\n{_example(kind)}```",
+        f"### {kind} spec",
+        _table([row for row in rows if row not in status_rows]),
+        f"### {kind} status",
         f"Columns of `kubectl get`: {columns}.",
+        _table(status_rows),
     ]
     paths_by_message: dict[str, list[str]] = {}
     for path, message in sorted(_rules(schema)):
         paths_by_message.setdefault(message, []).append(f"`{path or 'metadata.name'}`")
     rules = [f"- {', '.join(paths)}: {message}" for message, paths in paths_by_message.items()]
     if rules:
-        parts.append(
-            "The API server also enforces validation rules, which report these errors:\n\n"
-            + "\n".join(rules)
-        )
-    rows = _rows(definition["spec"]["names"]["kind"], schema, listed)
-    parts.append("\n".join(["| Field | Type | Description |", "|---|---|---|", *rows]))
+        parts += [
+            f"### {kind} validation",
+            "The API server also enforces validation rules, which report these errors:",
+            "\n".join(rules),
+        ]
     return "\n\n".join(parts) + "\n"
+
+
+def _example(kind: str) -> str:
+    manifests = EXAMPLES.read_text(encoding="utf-8").split("---\n")
+    (example,) = (manifest for manifest in manifests if f"\nkind: {kind}\n" in manifest)
+    return example
+
+
+def _table(rows: list[str]) -> str:
+    return "\n".join(["| Field | Type | Description |", "|---|---|---|", *rows])
 
 
 def _fields(schema: dict[str, Any], path: str = "") -> Iterator[Field]:

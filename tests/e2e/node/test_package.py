@@ -40,7 +40,7 @@ def test_guide_works_as_written(project, broker_url, page):
 @pytest.mark.timeout(900)
 def test_guide_installs_the_three_packages_from_a_fresh_clone(tmp_path, broker_url):
     clone, project = tmp_path / "clone", tmp_path / "shop"
-    for name in run("git", "ls-files", "clients/node", "proto", cwd=snippets.ROOT).splitlines():
+    for name in run("git", "ls-files", cwd=snippets.ROOT).splitlines():
         (clone / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(snippets.ROOT / name, clone / name)
     pack, client, bullmq, *_ = snippets.read("docs/howto/node.md", "## Install")

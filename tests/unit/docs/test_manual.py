@@ -25,7 +25,8 @@ def test_changelog_describes_one_release_and_starts_with_its_upgrade_steps():
 
 
 def test_index_links_to_every_page():
-    assert set(DOCS.rglob("*.md")) - linked_files(DOCS / "index.md") == {DOCS / "index.md"}
+    linked = linked_files(DOCS / "index.md") | linked_files(DOCS / "reference/sdk.md")
+    assert set(DOCS.rglob("*.md")) - linked == {DOCS / "index.md"}
 
 
 @pytest.mark.parametrize(

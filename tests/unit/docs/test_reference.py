@@ -83,13 +83,14 @@ def test_schemas_of_the_sdk_are_current():
     assert text == manifest_schemas.generate(), "remedy: make generate"
 
 
-def test_sdk_page_is_current():
-    text = sdk_reference.PAGE.read_text(encoding="utf-8")
-    assert text == sdk_reference.page(), "remedy: make generate"
+def test_sdk_pages_are_current():
+    paths = [sdk_reference.PAGE, *sdk_reference.DIRECTORY.iterdir()]
+    written = {path: path.read_text(encoding="utf-8") for path in paths}
+    assert written == sdk_reference.pages(), "remedy: make generate, and delete any old page"
 
 
-def test_sdk_page_describes_every_method_of_the_main_classes():
-    page = sdk_reference.page()
+def test_sdk_pages_describe_every_method_of_the_main_classes():
+    page = "".join(sdk_reference.pages().values())
     for kind in (anvilmq.Anvil, anvilmq.Handle, anvilmq.Job, anvilmq.Queue, anvilmq.Worker):
         methods = [
             name for name, _ in inspect.getmembers(kind, inspect.isfunction) if name[0] != "_"
@@ -128,6 +129,16 @@ def test_public_sdk_docstrings_start_with_a_summary_of_one_line():
     }
     assert "Build the request for an approval." in summaries
     assert sorted(summary for summary in summaries if "\n" in summary) == []
+
+
+def test_each_resource_begins_with_a_manifest_and_its_fields():
+    sections = resource_reference.page().split("\n## ")[1:]
+    assert len(sections) == 6
+    for section in sections:
+        kind = section.partition("\n")[0]
+        assert (
+            section.index(f"\nkind: {kind}\n") < section.index("`spec.") < section.index("`status.")
+        )
 
 
 def test_validation_errors_are_listed_under_the_field_that_they_report():
