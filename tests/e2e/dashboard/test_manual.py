@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import http.server
+import json
 import re
 import threading
 
@@ -27,6 +28,11 @@ MEASURE = """() => {
 }"""
 
 
+class QuietHandler(http.server.SimpleHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
     directory = tmp_path_factory.mktemp("manual")
@@ -36,7 +42,7 @@ def built(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def url(built):
-    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=built)
+    handler = functools.partial(QuietHandler, directory=built)
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}"
@@ -73,8 +79,11 @@ async def test_search_finds_the_main_guide_first(browser, url, query, guide):
 @pytest.mark.timeout(900)
 async def test_no_page_overflows_and_tables_scroll_only_on_a_phone(browser, built, url):
     problems = []
+    index = json.loads((built / "search.json").read_text())
     async with await browser.new_context() as context:
         page = await context.new_page()
+        # Indexing the site again for each page would take most of the time.
+        await page.route("**/search.json", lambda route: route.fulfill(json=index | {"items": []}))
         for path in sorted(built.rglob("*.html")):
             await page.goto(f"{url}/{path.relative_to(built)}")
             for width in (1_300, 390):
