@@ -105,6 +105,7 @@ bench: $(STAMP) $(if $(shell command -v cargo),$(LIBSQL)) ## Run a benchmark (AR
 
 GENERATORS := proto crds manifest_schemas resource_reference broker_reference sdk_reference local_reference cli_reference
 generate: $(STAMP) ## Update the generated code, manifests and reference pages
+	@PYTHONSAFEPATH= $(BIN)/python -m tools.sql_functions
 	@for generator in $(GENERATORS); do $(BIN)/python tools/$$generator.py || exit; done
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.unit.store.query_plans
 

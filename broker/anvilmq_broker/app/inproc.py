@@ -30,7 +30,7 @@ from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.streams.wire import Broken
 from anvilmq_broker.gateway.telemetry import Telemetry
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_broker.store.rows import template_rows
 
@@ -161,11 +161,11 @@ class MemoryInproc(Inproc):
             self.engine, clock=clock, timers=timers, ping_every_ms=MANUAL_CLOCK_PING_EVERY_MS
         )
 
-    def export_templates(self) -> list[Row]:
+    def export_templates(self) -> list[sql.TemplateRow]:
         """Return the stored templates, for `import_templates`."""
-        return self._store.database.run("export_templates")
+        return sql.export_templates(self._store.database)
 
-    def import_templates(self, rows: list[Row]) -> None:
+    def import_templates(self, rows: list[sql.TemplateRow]) -> None:
         """Store templates that another broker has checked, as if they had just been created."""
         now_ms = self._clock.wall_ms()
         for row in rows:

@@ -16,6 +16,7 @@ import msgspec
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 
 
@@ -136,17 +137,17 @@ class DeferredWork:
 
     def load(self, db: Database) -> DeferredWork:
         """Return the state that is stored in the database."""
-        return DeferredWork({task_id: _decode(task) for task_id, task in db.run("all_tasks")})
+        return DeferredWork({task_id: _decode(task) for task_id, task in sql.all_tasks(db)})
 
     def add(self, db: Database, task: Task, payload: bytes = b"") -> DeferredWork:
         """Store a task behind the others, and return the new state."""
         task_id = max(self.by_id, default=0) + 1
-        db.run("insert_task", task_id, msgspec.msgpack.encode(task, order="deterministic"), payload)
+        sql.insert_task(db, task_id, msgspec.msgpack.encode(task, order="deterministic"), payload)
         return replace(self, by_id={**self.by_id, task_id: task})
 
     def take(self, db: Database, task_id: int) -> tuple[DeferredWork, bytes]:
         """Delete a task, and return the new state and the task's payload."""
-        payload = db.scalar("take_task", task_id)
+        payload = sql.take_task(db, task_id)
         return replace(
             self, by_id={other: task for other, task in self.by_id.items() if other != task_id}
         ), payload

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 
 RECENT_MS: Final = 10_000
@@ -39,7 +40,7 @@ def select(db: Database, next_event: int, now_ms: int) -> list[EventRow]:
         return []
     # A job's result is kept until its last event, so the results that these rows hold back lie
     # beyond them.
-    [(result_count, result_bytes)] = db.run("oldest_removed_result_sizes", _ROWS_PER_PASS)
+    [(result_count, result_bytes)] = sql.oldest_removed_result_sizes(db, _ROWS_PER_PASS)
     has_large_results = result_bytes > result_count * LARGE_EVENT_BYTES
     event_count = sum(row.event_count for row in rows)
     has_large_events = sum(row.size for row in rows) > event_count * LARGE_EVENT_BYTES
@@ -48,7 +49,7 @@ def select(db: Database, next_event: int, now_ms: int) -> list[EventRow]:
 
 def _first_rows(db: Database) -> list[EventRow]:
     rows: list[EventRow] = []
-    for columns in db.run("oldest_event_sizes", _ROWS_PER_PASS):
+    for columns in sql.oldest_event_sizes(db, _ROWS_PER_PASS):
         row = EventRow(*columns)
         if rows and row.first - rows[0].first >= _EVENTS_PER_PASS:
             break

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db import statements
 from anvilmq_broker.store.db.protocol import Database
@@ -36,16 +37,16 @@ def recount(db: Database) -> None:
     """Recompute the stored counters from the rows. This scans tables, and the bookkeeping must have
     been folded.
     """
-    db.run("recount_old_failures")
-    db.run("recount_pins")
-    db.run("recount_clear_jobs")
-    db.run("recount_jobs")
-    db.run("recount_clear_groups")
-    db.run("recount_groups")
-    db.run("recount_members")
-    db.run("recount_clear_histories")
-    db.run("recount_histories")
-    db.run("recount_history_totals")
+    sql.recount_old_failures(db)
+    sql.recount_pins(db)
+    sql.recount_clear_jobs(db)
+    sql.recount_jobs(db)
+    sql.recount_clear_groups(db)
+    sql.recount_groups(db)
+    sql.recount_members(db)
+    sql.recount_clear_histories(db)
+    sql.recount_histories(db)
+    sql.recount_history_totals(db)
 
 
 def wrong_hints(db: Database, queues: Iterable[Queue]) -> list[str]:

@@ -9,12 +9,13 @@ use. Blocks and regions omit the priorities below 128.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import pairwise, starmap
+from itertools import pairwise
 from typing import Final, NamedTuple
 
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.sql import DeliveryRow
 
 NEVER: Final = 1 << 62
 """The `next_ready_at` of an empty queue."""
@@ -28,11 +29,11 @@ BEFORE_FIRST_PRIORITY: Final = -1
 
 _FANOUT: Final = 128
 _AFTER_LAST_PRIORITY: Final = _FANOUT**3
-_NEXT_DUE: Final = ("next_due_by_priority", "next_due_by_block", "next_due_by_region")
+_NEXT_DUE: Final = (sql.next_due_by_priority, sql.next_due_by_block, sql.next_due_by_region)
 _COUNT_DUE: Final = {
-    "priority": "count_due_by_priority",
-    "block": "count_due_by_block",
-    "region": "count_due_by_region",
+    "priority": sql.count_due_by_priority,
+    "block": sql.count_due_by_block,
+    "region": sql.count_due_by_region,
 }
 
 
@@ -67,7 +68,7 @@ def find_next_due(
 
     With a `depth` of 1 or 2, the search is over blocks or regions instead.
     """
-    due, later, stopped_at = db.run(_NEXT_DUE[depth], queue_id, above, now_ms, _FANOUT)[0]
+    due, later, stopped_at = _NEXT_DUE[depth](db, queue_id, above, now_ms, _FANOUT)[0]
     earliest = NEVER if later is None else later
     if due is None and stopped_at is not None and depth + 1 < len(_NEXT_DUE):
         # The wider bucket may overlap those just visited, but it cannot reach back to `above`.
@@ -93,23 +94,24 @@ def count_due(
         ("priority", max(1, block) * _FANOUT, below),
     ):
         if first < end and limit:
-            totals = db.run(_COUNT_DUE[level], queue_id, first - 1, end, now_ms, limit)
+            totals = _COUNT_DUE[level](db, queue_id, first - 1, end, now_ms, limit)
             for (bucket, before), (_, after) in pairwise(totals):
                 if jobs := min(after - before, limit):
+                    assert bucket is not None  # Only the last row can have no bucket.
                     limit -= jobs
                     yield DueJobs(level, bucket, jobs)
 
 
 def next_priority_head(db: Database, queue_id: int, priority: int) -> Head | None:
     """Return the first job at the next priority after the given one."""
-    rows = db.run("next_priority_head", queue_id, priority)
+    rows = sql.next_priority_head(db, queue_id, priority)
     return Head(*rows[0]) if rows else None
 
 
 def load(db: Database, numbers: list[int]) -> list[DeliveryRow]:
     """Load queued jobs in the given order, without their payloads."""
-    rows = db.run_each("get_queued_jobs", numbers) if numbers else []
-    by_number = {job.number: job for job in starmap(DeliveryRow, rows)}
+    rows = sql.get_queued_jobs(db, numbers) if numbers else []
+    by_number = {job.number: job for job in rows}
     return [by_number[number] for number in numbers]
 
 
@@ -118,8 +120,8 @@ def waiting_since_ms(db: Database, queues: Mapping[str, Queue], now_ms: int) -> 
     names = {queue.id: name for name, queue in queues.items() if queue.next_ready_at <= now_ms}
     oldest: dict[str, int] = {}
     unfinished = list(names)
-    for statement in ("waiting_since_by_priority", "waiting_since_by_region"):
-        rows = db.run_each(statement, unfinished, _FANOUT) if unfinished else []
+    for statement in (sql.waiting_since_by_priority, sql.waiting_since_by_region):
+        rows = statement(db, unfinished, _FANOUT) if unfinished else []
         unfinished = [queue_id for queue_id, step, *_ in rows if step == _FANOUT]
         for queue_id, _, *times in rows:
             name = names[queue_id]

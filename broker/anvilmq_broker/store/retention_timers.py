@@ -12,9 +12,9 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.schedules import tick_records
 from anvilmq_broker.domain.state import TERMINAL, State
-from anvilmq_broker.store import expendable_events, schema
+from anvilmq_broker.store import expendable_events, schema, sql
 from anvilmq_broker.store.cache import Cache, Staged
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.history_sizes import HistorySize
 from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
@@ -48,29 +48,28 @@ def next_due(cache: Cache, db: Database, limits: Limits) -> int | None:
 
 def row_deadlines(cache: Cache, db: Database, limits: Limits) -> dict[RowKind, int]:
     """Return when each kind of row next needs pruning, if it ever does. 0 means now."""
-    (
-        group_ms, job_ms, receipt_ms, reservation_ms, result_ms, event_ms, tick_ms, trigger_ms,
-        producer_ms, first_event, removed_event, discarded_job,
-    ) = db.run("oldest_kept")[0]  # fmt: skip
+    (oldest,) = sql.oldest_kept(db)
     deadlines: dict[RowKind, int | None] = {
-        RowKind.JOBS: job_ms,
-        RowKind.GROUPS: group_ms,
-        RowKind.RECEIPTS: receipt_ms,
-        RowKind.RESERVATIONS: reservation_ms,
-        RowKind.REMOVED_RESULTS: result_ms,
-        RowKind.PRODUCERS: _producer_deadline(cache, producer_ms),
-        RowKind.TICKS: min(_history_deadlines(db, limits, tick_ms), default=None),
+        RowKind.JOBS: oldest.job_ms,
+        RowKind.GROUPS: oldest.group_ms,
+        RowKind.RECEIPTS: oldest.receipt_ms,
+        RowKind.RESERVATIONS: oldest.reservation_ms,
+        RowKind.REMOVED_RESULTS: oldest.result_ms,
+        RowKind.PRODUCERS: _producer_deadline(cache, oldest.producer_ms),
+        RowKind.TICKS: min(_history_deadlines(db, limits, oldest.tick_ms), default=None),
     }
-    if first_event is not None:
-        is_over_count = first_event < cache.next_event - limits.max_events
-        too_old_ms = event_ms + retention.EVENTS_MAX_AGE_MS + 1
+    if oldest.first_event is not None and oldest.event_ms is not None:
+        is_over_count = oldest.first_event < cache.next_event - limits.max_events
+        too_old_ms = oldest.event_ms + retention.EVENTS_MAX_AGE_MS + 1
         deadlines[RowKind.EVENTS] = 0 if is_over_count else too_old_ms
-    if removed_event is not None and removed_event < (first_event or cache.next_event):
+    if oldest.removed_event is not None and oldest.removed_event < (
+        oldest.first_event or cache.next_event
+    ):
         deadlines[RowKind.REMOVED_JOBS] = 0
-    if discarded_job is not None:
+    if oldest.discarded_job is not None:
         deadlines[RowKind.DISCARDED_JOBS] = 0
-    if trigger_ms is not None:
-        deadlines[RowKind.TRIGGERS] = trigger_ms + retention.TRIGGERS_MS
+    if oldest.trigger_ms is not None:
+        deadlines[RowKind.TRIGGERS] = oldest.trigger_ms + retention.TRIGGERS_MS
     return {kind: at_ms for kind, at_ms in deadlines.items() if at_ms is not None}
 
 
@@ -94,7 +93,7 @@ def producers_return_by_ms(cache: Cache) -> int:
 
 def _history_deadlines(db: Database, limits: Limits, recent_tick_ms: int | None) -> list[int]:
     """Return the times at which the histories of schedulers need pruning."""
-    [(recent_day, old_day, old_rows, deleted_scheduler)] = db.run("history_deadlines")
+    [(recent_day, old_day, old_rows, deleted_scheduler)] = sql.history_deadlines(db)
     if deleted_scheduler is not None or (old_rows or 0) > limits.max_tick_history:
         return [0]
     deadlines = []
@@ -197,19 +196,19 @@ def can_free_space(cache: Cache, db: Database, limits: Limits, now_ms: int) -> b
     if row_deadlines(cache, db, limits).keys() & {RowKind.DISCARDED_JOBS, RowKind.REMOVED_JOBS}:
         return True
     keys = expendable_pinned_keys(cache, cache)
-    rows = db.run_each("first_kept_times", keys) if keys else []
+    rows = sql.first_kept_times(db, keys) if keys else []
     return any(at_ms is not None for _, *times in rows for at_ms in times)
 
 
 def unwanted_old_failures(
     db: Database, source: Cache | Transaction, key: int, limit: int
-) -> list[Row]:
+) -> list[tuple[int]]:
     """List the old failures under a (queue, state) key, if the queue now sets their time."""
     if counter_of(key) != State.FAILED or not _has_pinned_jobs(source, key):
         return []
     if source.rules(key).has_default_age(State.FAILED):
         return []
-    return db.run("old_failures_in_queue", queue_of(key), limit)
+    return sql.old_failures_in_queue(db, queue_of(key), limit)
 
 
 def _completed_keys(cache: Cache) -> list[int]:
@@ -234,10 +233,10 @@ def due_times(db: Database, keys: list[int], source: Cache | Transaction) -> dic
         key: None
         if ended_ms is None
         else _due_ms(key, ended_ms, prunable_count(source, key), source.rules(key))
-        for key, ended_ms in (db.run_each("first_finished", keys) if keys else ())
+        for key, ended_ms in (sql.first_finished(db, keys) if keys else ())
     }
     pinned_keys = [key for key in keys if _has_pinned_jobs(source, key)]
-    kept = db.run_each("first_kept_times", pinned_keys) if pinned_keys else []
+    kept = sql.first_kept_times(db, pinned_keys) if pinned_keys else []
     for key, graph_completed_ms, finished_ms in kept:
         rules = source.rules(key)
         state = counter_of(key)

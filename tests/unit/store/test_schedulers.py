@@ -124,9 +124,9 @@ def test_replacing_runs_takes_linear_work(
     counted: list[int] = []
     run, cost = SqliteDatabase.run_each, dict[int, int]()
 
-    def recorder(self: SqliteDatabase, name: str, *args: Any) -> Any:
+    def recorder(self: SqliteDatabase, name: str, *args: Any, **options: Any) -> Any:
         counted.append(len(args[0]))
-        return run(self, name, *args)
+        return run(self, name, *args, **options)
 
     monkeypatch.setattr(SqliteDatabase, "run_each", recorder)
     uid = define(store, "often", concurrency_policy=3, catch_up=3, max_catch_up_runs=1_000)

@@ -1,6 +1,7 @@
 """Parsing and rendering of the statement files, and their query plans."""
 
 import ast
+import re
 from pathlib import Path
 from typing import Final
 
@@ -167,23 +168,45 @@ def test_statement_names_are_unique() -> None:
     assert sorted(names) == sorted(statements.load())
 
 
+def syntax_nodes() -> list[tuple[str, ast.AST]]:
+    """Return the nodes of the store's code, apart from the adapters and the generated functions."""
+    return [
+        (path.name, node)
+        for path in PACKAGE.rglob("*.py")
+        if not path.is_relative_to(PACKAGE / "db") and not path.is_relative_to(PACKAGE / "sql")
+        for node in ast.walk(ast.parse(path.read_text("utf-8")))
+    ]
+
+
 def string_literals() -> list[tuple[str, str]]:
     return [
-        (path.name, node.value)
-        for path in PACKAGE.rglob("*.py")
-        if not path.is_relative_to(PACKAGE / "db")
-        for node in ast.walk(ast.parse(path.read_text("utf-8")))
+        (file, node.value)
+        for file, node in syntax_nodes()
         if isinstance(node, ast.Constant) and isinstance(node.value, str)
     ]
 
 
 def test_every_statement_is_used() -> None:
-    used = {text for _, text in string_literals()}
+    used = {
+        node.attr
+        for _, node in syntax_nodes()
+        if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "sql"
+    }
     assert [
         name
         for name in statements.load()
         if name not in used and not name.startswith(("struct", "lost", "derived"))
     ] == []
+
+
+def test_only_the_invariant_checks_run_statements_by_name() -> None:
+    by_name = re.compile(r".*\.(scalar|run_rows|run_each|run_pairs)|.*(db|database|open\(\))\.run")
+    files = {
+        file
+        for file, node in syntax_nodes()
+        if isinstance(node, ast.Call) and by_name.fullmatch(ast.unparse(node.func))
+    }
+    assert files == {"invariants.py"}
 
 
 def test_only_adapters_contain_inline_sql() -> None:

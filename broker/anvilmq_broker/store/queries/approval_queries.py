@@ -18,8 +18,9 @@ from anvilmq_broker.domain.messages.graphs import RunIf
 from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import graph_queries, records
 from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.schema import MAX_JOB_NUMBER
@@ -67,17 +68,18 @@ def list_approvals(cache: Cache, db: Database, query: ListApprovals) -> Approval
     return ApprovalPage(approvals, cursor)
 
 
-def waiting_roots(db: Database, before: int) -> Iterator[Row]:
-    """Yield the `newest_flows` row of each flow that has a waiting approval, newest first."""
-    while rows := db.run("waiting_approvals", before, 0, 0, 0, _ROWS):
+def waiting_roots(db: Database, before: int) -> Iterator[sql.FlowRootRow]:
+    """Yield the root of each flow that has a waiting approval, newest first."""
+    while rows := sql.waiting_approvals(db, before, 0, 0, 0, _ROWS):
         flows = {flow for flow, _, _, info in rows if approval_rows.is_approval(info)}
-        yield from sorted(db.run_each("flow_roots", sorted(flows)) if flows else [], reverse=True)
+        roots = sql.flow_roots(db, sorted(flows)) if flows else []
+        yield from sorted(roots, key=lambda root: root.root_id, reverse=True)
         before, *_ = rows[-1]
 
 
 def count_by_queue(cache: Cache, db: Database, limit: int) -> Counter[str]:
     """Count the newest waiting approvals, up to `limit` in total."""
-    rows = db.run("waiting_approvals", MAX_JOB_NUMBER, 0, 0, 0, limit)
+    rows = sql.waiting_approvals(db, MAX_JOB_NUMBER, 0, 0, 0, limit)
     return Counter(
         cache.queue_names[queue_id]
         for _, _, queue_id, info in rows
@@ -88,7 +90,7 @@ def count_by_queue(cache: Cache, db: Database, limit: int) -> Counter[str]:
 def with_counts(db: Database, roots: list[JobRecord]) -> list[JobRecord]:
     """Return the roots of flows, each with its number of waiting approvals."""
     graphs = [root.number for root in roots if not root.finished_at_ms]
-    rows = db.run_each("flow_approvals", graphs) if graphs else []
+    rows = sql.flow_approvals(db, graphs) if graphs else []
     counts = Counter(flow for flow, info in rows if approval_rows.is_approval(info))
     return [
         replace(root, waiting_approvals=counts[root.number]) if root.number in counts else root
@@ -103,7 +105,7 @@ def _select(
     limit = min(query.limit, _MAX_WITH_DATA) if query.include_data else query.limit
     page = list[Position]()
     for _ in range(filters.MAX_SCANNED_ROWS // _ROWS):
-        rows = db.run("waiting_approvals", *position, *first, _ROWS)
+        rows = sql.waiting_approvals(db, *position, *first, _ROWS)
         for flow, step, queue_id, info in rows:
             queue, position = cache.queue_names[queue_id], (flow, step)
             if (
@@ -146,24 +148,29 @@ def _locate(
 def _with_data(
     cache: Cache, db: Database, approval: Approval, allowed: list[str] | None
 ) -> Approval:
-    def convert(row: Row) -> StepData:
-        name, number, created_ms, queue_id, state, size, content_type, data, *_ = row
+    def convert(row: sql.StepDataRow) -> StepData:
         is_shown = (
-            queue_scope.allowed(cache.queue_names[queue_id], allowed)
-            and (size or 0) <= MAX_DATA_BYTES
+            queue_scope.allowed(cache.queue_names[row.queue_id], allowed)
+            and (row.size or 0) <= MAX_DATA_BYTES
         )
-        shown = (data or b"") if is_shown else None
-        return StepData(name, JobRef(number, created_ms), State(state), shown, content_type or "")
+        shown = (row.data or b"") if is_shown else None
+        return StepData(
+            row.name,
+            JobRef(row.id, row.created_ms),
+            State(row.state),
+            shown,
+            row.content_type or "",
+        )
 
-    inputs = db.run("approval_inputs", approval.step.number, MAX_DATA_BYTES, MAX_STEPS + 1)
-    dependents = db.run("approval_dependents", approval.step.number, MAX_DATA_BYTES, MAX_STEPS + 1)
+    inputs = sql.approval_inputs(db, approval.step.number, MAX_DATA_BYTES, MAX_STEPS + 1)
+    dependents = sql.approval_dependents(db, approval.step.number, MAX_DATA_BYTES, MAX_STEPS + 1)
     # A step that runs only after a failure is not one that the approver lets through.
     following = [
-        row for row in dependents if graph_rows.decode_info(row[-1]).run_if is not RunIf.FAILED
+        row for row in dependents if graph_rows.decode_info(row.info).run_if is not RunIf.FAILED
     ]
     return replace(
         approval,
         inputs=[convert(row) for row in inputs[:MAX_STEPS]],
-        next_steps=[convert(row) for row in sorted(following, key=lambda row: row[1])[:MAX_STEPS]],
+        next_steps=[convert(row) for row in sorted(following, key=lambda row: row.id)[:MAX_STEPS]],
         truncated=max(len(inputs), len(dependents)) > MAX_STEPS,
     )

@@ -8,7 +8,8 @@ from typing import Final
 
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.graphs import StepKind
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store import sql
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import name_scans
 from anvilmq_broker.store.rows import scheduler_rows, template_rows
 
@@ -28,12 +29,12 @@ def template_names(db: Database, limit: int) -> list[str]:
     return [name for name, _ in _template_sizes(db, limit)]
 
 
-def _template_sizes(db: Database, limit: int) -> Iterator[Row]:
-    return islice(name_scans.scan(db, "list_templates", "", "", limit), limit)
+def _template_sizes(db: Database, limit: int) -> Iterator[tuple[str, int]]:
+    return islice(name_scans.scan(db, sql.list_templates, "", "", limit), limit)
 
 
 def _scheduled_jobs(db: Database, limit: int) -> Iterator[NewJob]:
-    for row in db.run("schedulers_after", "", limit):
+    for row in sql.schedulers_after(db, "", limit):
         job = scheduler_rows.to_stored(row).definition.spec.job
         if job is not None:
             yield job

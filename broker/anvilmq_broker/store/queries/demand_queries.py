@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import Group, GroupState
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import ready_queue
+from anvilmq_broker.store import ready_queue, sql
 from anvilmq_broker.store.cache import Cache, Queue
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import group_rows
@@ -22,8 +22,8 @@ from anvilmq_broker.store.schema import count_key
 MAX_RUNNABLE: Final = 10_000
 """Counting stops at this number, so that the cost does not grow with the backlog."""
 _CONCURRENT_GROUPS: Final = {
-    "priority": "due_concurrent_groups_by_priority",
-    "region": "due_concurrent_groups_by_region",
+    "priority": sql.due_concurrent_groups_by_priority,
+    "region": sql.due_concurrent_groups_by_region,
 }
 
 
@@ -50,8 +50,8 @@ def _count_runnable(cache: Cache, db: Database, queue: Queue, limit: int, now_ms
     for level, bucket, _ in buckets if has_groups else ():
         if not remaining:
             break
-        rows = db.run(
-            _CONCURRENT_GROUPS[level],
+        rows = _CONCURRENT_GROUPS[level](
+            db,
             queue.id,
             bucket,
             now_ms,
@@ -74,9 +74,9 @@ def _count_behind_head(db: Database, queue_id: int, group: Group, limit: int, no
         return 0
     runnable = 0
     if group.suspended:
-        runnable = db.scalar("woken_members", queue_id, group.group_id, now_ms, allowed)
+        runnable = sql.woken_members(db, queue_id, group.group_id, now_ms, allowed)
     if (places := min(allowed - runnable, group.free_places)) > 0:
-        members = db.run("first_members", queue_id, group.group_id, places)
+        members = sql.first_members(db, queue_id, group.group_id, places)
         due = takewhile(lambda member: group.due_at(*member) <= now_ms, members)
         runnable += sum(1 for _ in due)
     return max(0, runnable - 1)

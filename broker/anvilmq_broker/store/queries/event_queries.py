@@ -18,8 +18,10 @@ from anvilmq_broker.domain.messages.events import (
     ReadEvents,
     SeekEvents,
 )
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import job_rows
 
 MAX_SCANNED: Final = 1_000
 """Maximum number of events to examine per page, whether or not they match."""
@@ -34,7 +36,7 @@ def seek(cache: Cache, db: Database, query: SeekEvents) -> EventPage:
     if query.after is not None:
         return _find_gap(cache, db, query.after) or EventPage([], query.after)
     return EventPage(
-        [], _position_before(cache, db, db.scalar("first_event_after", 0) if query.oldest else None)
+        [], _position_before(cache, db, sql.first_event_after(db, 0) if query.oldest else None)
     )
 
 
@@ -72,11 +74,11 @@ def _find_gap(cache: Cache, db: Database, after: Position) -> EventPage | None:
     if after.number >= cache.next_event or at_ms not in (0, after.at_ms):
         # The position is from before a restore or from another database, so only its time is
         # meaningful.
-        first = db.scalar("first_event_since", after.at_ms)
+        first = sql.first_event_since(db, after.at_ms)
     elif after.number < last:
         return None
     else:
-        first = db.scalar("first_event_after", after.number) or cache.next_event
+        first = sql.first_event_after(db, after.number) or cache.next_event
         if first == after.number + 1:
             return None
     return EventPage([], _position_before(cache, db, first), gap=True)
@@ -86,7 +88,7 @@ def _commit_of(db: Database, number: int) -> tuple[int, int]:
     """Return the time and last event number of the commit that contains an event, or zeros if it is
     not stored.
     """
-    for first, at_ms, count in db.run("commit_at_event", number):
+    for first, at_ms, count in sql.commit_at_event(db, number):
         if number < first + count:
             return at_ms, first + count - 1
     return 0, 0
@@ -109,7 +111,7 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
     position = after
     lowest = after.number + 1
     highest = after.number + MAX_SCANNED
-    for commit_start, at_ms, body in db.run("commits_between", lowest, highest):
+    for commit_start, at_ms, body in sql.commits_between(db, lowest, highest):
         if commit_start > position.number + 1:
             # After the clock is changed, pruning by age can leave a hole in the log. The next page
             # reports it as a gap.
@@ -143,8 +145,8 @@ def _add_links(db: Database, records: list[EventRecord]) -> None:
     numbers = list({record.job.number for record in records if record.job})
     if not numbers:
         return
-    links = {number: columns for number, *columns in db.run_each("links_of_jobs", numbers)}
-    removed_custom_ids: dict[int, str] = dict(db.run_each("removed_custom_ids", numbers))
+    links = {row.id: row for row in sql.links_of_jobs(db, numbers)}
+    removed_custom_ids: dict[int, str] = dict(sql.removed_custom_ids(db, numbers))
     if not links and not removed_custom_ids:
         return
     for record in records:
@@ -153,14 +155,13 @@ def _add_links(db: Database, records: list[EventRecord]) -> None:
         record.custom_id = removed_custom_ids.get(record.job.number, "")
         if record.job.number in links:
             link = links[record.job.number]
-            scheduler, tick_ms, group_id, flow_number, flow_created_ms, custom_id = link
-            record.custom_id = custom_id or record.custom_id
+            record.custom_id = link.custom_id or record.custom_id
             record.details = replace(
                 record.details,
-                scheduler=scheduler or "",
-                tick_ms=tick_ms or 0,
-                group_id=group_id or "",
-                flow=JobRef(flow_number, flow_created_ms) if flow_number else None,
+                scheduler=link.scheduler or "",
+                tick_ms=link.tick_ms or 0,
+                group_id=link.group_id or "",
+                flow=job_rows.to_ref(link.flow_id, link.flow_created_ms),
             )
 
 
@@ -174,12 +175,12 @@ def _add_payload(db: Database, record: EventRecord) -> None:
         # Look the result up by completion time too. The job may have been retried since this event,
         # and a later result must not be attached to it.
         completed_ms = record.position.at_ms
-        rows = db.run("result_of_completion", job.number, completed_ms)
+        rows = sql.result_of_completion(db, job.number, completed_ms)
         if not rows:
-            rows = db.run("removed_result", job.number, completed_ms)  # The job may be deleted.
+            rows = sql.removed_result(db, job.number, completed_ms)  # The job may be deleted.
         for content_type, data in rows:  # There is at most one row.
             record.result = data or b""
             record.result_content_type = content_type or ""
     elif details.kind == Kind.PROGRESS and not details.progress_json:
-        progress_json = db.scalar("get_progress", job.number) or ""
+        progress_json = sql.get_progress(db, job.number) or ""
         record.details = replace(details, progress_json=progress_json)

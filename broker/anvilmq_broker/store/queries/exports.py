@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from operator import itemgetter
-from typing import Any
 
 import msgspec
 from msgspec.structs import astuple
@@ -11,6 +10,7 @@ from msgspec.structs import astuple
 from anvilmq_broker.domain.messages.adding import AddedJobs
 from anvilmq_broker.domain.messages.attempts import LogLine
 from anvilmq_broker.domain.messages.queues import QueueControls
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import event_queries, records
@@ -24,59 +24,60 @@ Rows = list[tuple[object, ...]]
 
 def export(cache: Cache, db: Database) -> dict[str, Rows]:
     """Return the rows of every table."""
-    numbers = [number for (number,) in db.run("export_jobs")]
+    numbers = [number for (number,) in sql.export_jobs(db)]
     # The saved response to each producer's latest request. `cache.unfolded` holds newer responses
     # that are not in this table yet, so they override these rows below.
-    responses = {producer_id: Response(*rest) for producer_id, *rest in db.run("export_producers")}
+    responses = {
+        producer_id: Response(seq, answer, used_at_ms)
+        for producer_id, seq, answer, used_at_ms in sql.export_producers(db)
+    }
     return {
         "jobs": _jobs(cache, db, numbers),
-        "attempts": [_attempt(*row) for row in db.run("export_attempts")],
+        "attempts": [_attempt(row) for row in sql.export_attempts(db)],
         "job_logs": [
             (number, line, *astuple(LogLine(at_ms, level, text, attempt)))
-            for number, line, at_ms, level, attempt, text in db.run("export_log_lines")
+            for number, line, at_ms, level, attempt, text in sql.export_log_lines(db)
         ],
         "dead_letters": sorted(records.chains_of(db, numbers).items()),
-        "waiting_letters": db.run("export_waiting_letters"),
-        "checkpoints": db.run("export_checkpoints"),
-        "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
-        "dedup": db.run("export_reservations"),
+        "waiting_letters": sql.export_waiting_letters(db),
+        "checkpoints": sql.export_checkpoints(db),
+        "receipts": sorted(_receipt(cache, row) for row in sql.export_receipts(db)),
+        "dedup": sql.export_reservations(db),
         "producers": [
             (producer_id, response.seq, _unpack_response(response.answer), response.used_at_ms)
             for producer_id, response in sorted((responses | cache.unfolded.producers).items())
         ],
-        "events": [row for commit in db.run("export_events") for row in _events(*commit)],
-        "edges": db.run("export_edges"),
-        "groups": db.run("export_groups"),
+        "events": [row for commit in sql.export_events(db) for row in _events(*commit)],
+        "edges": sql.export_edges(db),
+        "groups": sql.export_groups(db),
         "queues": [
             (name, controls)
             for _, name, controls in queue_rows.load_all(db)
             if controls != QueueControls()
         ],
-        "flows": db.run("export_flows"),
-        "graph_steps": db.run("export_graph_steps"),
-        "graph_dependencies": db.run("export_graph_dependencies"),
-        "templates": [
-            astuple(template_rows.to_template(row)) for row in db.run("export_templates")
-        ],
-        "template_uses": db.run("export_template_uses"),
-        "template_revisions": db.run("export_template_revisions"),
-        "slots": db.run("export_slots"),
+        "flows": sql.export_flows(db),
+        "graph_steps": sql.export_graph_steps(db),
+        "graph_dependencies": sql.export_graph_dependencies(db),
+        "templates": [astuple(template_rows.to_template(row)) for row in sql.export_templates(db)],
+        "template_uses": sql.export_template_uses(db),
+        "template_revisions": sql.export_template_revisions(db),
+        "slots": sql.export_slots(db),
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],
         "schedulers": _schedulers(db),
-        "removed_jobs": db.run("export_removed_jobs"),
-        "discarded_jobs": db.run("export_discarded_jobs"),
-        "old_failures": db.run("export_old_failures"),
-        "pending_steps": db.run("all_tasks"),
-        "restart_graces": db.run("all_restart_graces"),
-        "ticks": db.run("export_ticks"),
-        "manual_runs": db.run("export_manual_runs"),
-        "past_timings": db.run("export_past_timings"),
-        "tick_runs": db.run("export_tick_runs"),
-        "tick_days": db.run("export_tick_days"),
-        "tick_histories": db.run("export_tick_histories"),
-        "kept_runs": db.run("export_kept_runs"),
-        "run_records": db.run("export_run_records"),
-        "triggers": db.run("export_triggers"),
+        "removed_jobs": sql.export_removed_jobs(db),
+        "discarded_jobs": sql.export_discarded_jobs(db),
+        "old_failures": sql.export_old_failures(db),
+        "pending_steps": sql.all_tasks(db),
+        "restart_graces": sql.all_restart_graces(db),
+        "ticks": sql.export_ticks(db),
+        "manual_runs": sql.export_manual_runs(db),
+        "past_timings": sql.export_past_timings(db),
+        "tick_runs": sql.export_tick_runs(db),
+        "tick_days": sql.export_tick_days(db),
+        "tick_histories": sql.export_tick_histories(db),
+        "kept_runs": sql.export_kept_runs(db),
+        "run_records": sql.export_run_records(db),
+        "triggers": sql.export_triggers(db),
     }
 
 
@@ -85,26 +86,19 @@ def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
     `numbers`.
     """
     jobs = [
-        job_rows.to_job(row, cache.queue_names.__getitem__)
-        for row in db.run_each("get_jobs", numbers)
+        job_rows.to_job(row, cache.queue_names.__getitem__) for row in sql.get_jobs(db, numbers)
     ]
     jobs_by_number = {job.number: job for job in jobs}
     bodies = records.bodies_of(db, numbers)
     return [astuple(jobs_by_number[number]) + astuple(bodies[number]) for number in numbers]
 
 
-def _attempt(number: int, *rest: Any) -> tuple[object, ...]:
+def _attempt(row: sql.ExportedAttemptRow) -> tuple[object, ...]:
     """Return the exported row of an attempt: its job's number, its decoded record, its lease token
     and its settlement.
     """
-    *row, token, settle_outcome, settled_state = rest
-    return (
-        number,
-        *astuple(job_rows.to_attempt(row)),
-        token,
-        settle_outcome,
-        settled_state,
-    )
+    record = job_rows.to_attempt(row)
+    return (row.job_id, *astuple(record), row.token, row.settle_outcome, row.answer)
 
 
 def _events(first: int, at_ms: int, body: bytes) -> Rows:
@@ -124,13 +118,11 @@ def _events(first: int, at_ms: int, body: bytes) -> Rows:
 
 
 def _schedulers(db: Database) -> Rows:
-    schedulers = map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_SCHEDULERS))
+    schedulers = map(scheduler_rows.to_stored, sql.schedulers_after(db, "", _ALL_SCHEDULERS))
     rows: Rows = [(stored.number, *astuple(stored.definition)) for stored in schedulers]
     return sorted(rows, key=itemgetter(0))
 
 
-def _receipt(cache: Cache, queue_id: int, name: str, key: str, *rest: Any) -> tuple[object, ...]:
-    *row, content_hash = rest
-    return astuple(
-        job_rows.to_receipt(row, cache.queue_names[queue_id], name, key, content_hash or "")
-    )
+def _receipt(cache: Cache, row: sql.ExportedReceiptRow) -> tuple[object, ...]:
+    queue = cache.queue_names[row.queue_id]
+    return astuple(job_rows.to_receipt(row, queue, row.content_hash or ""))

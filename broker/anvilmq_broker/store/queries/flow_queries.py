@@ -32,11 +32,11 @@ from anvilmq_broker.domain.messages.flows import (
 from anvilmq_broker.domain.messages.jobs import JobPage
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.cache import Cache
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import approval_queries, graph_queries, records, step_details
-from anvilmq_broker.store.rows import definition_scopes, graph_rows, job_rows
+from anvilmq_broker.store.rows import definition_scopes, graph_rows, job_rows, run_sources
 
 _PAGE: Final = 50
 _ROWS: Final = 500
@@ -59,7 +59,7 @@ def held_child(cache: Cache, db: Database, job: Job) -> Job | None:
     """Return the first child that the job is waiting for, preferring a failed child that blocks
     it.
     """
-    rows = db.run("blocking_child", job.number) or db.run("held_child", job.number)
+    rows = sql.blocking_child(db, job.number) or sql.held_child(db, job.number)
     return records.find_job(cache, db, JobRef(*rows[0])) if rows else None
 
 
@@ -104,7 +104,7 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
 def _single_node(cache: Cache, db: Database, number: int) -> FlowTree:
     """Return a tree with only this job, and its step information if it is a step of a graph."""
     (record,) = records.summaries(cache, db, [number])
-    step_rows = db.run("graph_step_info", record.number)
+    step_rows = sql.graph_step_info(db, record.number)
     if not step_rows:
         return FlowTree(record, step=None)
     _, encoded_info = step_rows[0]
@@ -119,7 +119,7 @@ def _detailed_tree(
     This reads the structure of the whole flow, which `root` identifies.
     """
     children: dict[int, list[tuple[int, str]]] = {}  # By parent, each child's number and queue.
-    for child, parent, queue_id in sorted(db.run("flow_edges", root.number)):
+    for child, parent, queue_id in sorted(sql.flow_edges(db, root.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
     infos = graph_rows.infos(db, root.number)
     steps = {number: info for number, (_, info) in infos.items()}
@@ -139,7 +139,7 @@ def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
     # `depth` includes the top job, so the last iteration reads one level more than is returned.
     # That extra level shows which of the deepest returned nodes have children.
     for _ in range(query.depth):
-        for child, parent, queue_id in sorted(db.run_each("subtree_edges", level)):
+        for child, parent, queue_id in sorted(sql.subtree_edges(db, level)):
             children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
         level = [
             child for parent in level for child, _ in children.get(parent, ())[: query.max_children]
@@ -148,8 +148,7 @@ def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
             break
         numbers += level
     steps = {
-        number: graph_rows.decode_info(info)
-        for number, info in db.run_each("subtree_infos", numbers)
+        number: graph_rows.decode_info(info) for number, info in sql.subtree_infos(db, numbers)
     }
     return flow.build_tree(query, top, children, partial(records.summaries, cache, db), steps)
 
@@ -163,19 +162,18 @@ def _run_source(
     any queue of the flow or its template, because the parameters may hold data for that queue's
     jobs.
     """
-    rows = db.run("flow_source", root.number)
-    if not rows:
+    source = run_sources.find(db, root.number)
+    if source is None:
         return RunSource()
-    name, *details = rows[0]
     # `allowed` is None if the caller may access all queues. The flow's queues then need no check,
     # so skip the query that lists them.
-    edges = db.run("flow_edges", root.number) if allowed is not None else []
+    edges = sql.flow_edges(db, root.number) if allowed is not None else []
     queues = {queue, *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
     if queue_scope.check_queues(sorted(queues), allowed) is not None:
         return RunSource()
-    if definition_scopes.check_template(db, name, allowed) is not None:
+    if definition_scopes.check_template(db, source.template, allowed) is not None:
         return RunSource()
-    return RunSource(name, *details)
+    return source
 
 
 class _Progress(msgspec.Struct):
@@ -187,8 +185,12 @@ class _Progress(msgspec.Struct):
 
 def _progress(db: Database, refs: list[JobRef], now_ms: int) -> dict[JobRef, _Progress]:
     by_flow: dict[JobRef, _Progress] = defaultdict(_Progress)
-    rows = db.run_each("flow_states", sorted({ref.number for ref in refs})) if refs else []
-    for (number, created_ms, stored_state, run_at, started_at), nodes in Counter(rows).items():
+    rows = sql.flow_states(db, sorted({ref.number for ref in refs})) if refs else []
+    # Most nodes of a large flow are alike, so handle each distinct one once.
+    distinct = Counter(
+        (row.flow_id, row.flow_created_ms, row.state, row.due_at, row.started_at) for row in rows
+    )
+    for (number, created_ms, stored_state, run_at, started_at), nodes in distinct.items():
         progress = by_flow[JobRef(number, created_ms)]
         state = int(view.effective_state(State(stored_state), run_at, now_ms))
         progress.counts[state] = progress.counts.get(state, 0) + nodes
@@ -249,37 +251,24 @@ def _children(cache: Cache, db: Database, query: GetChildren) -> ChildPage | Rej
 
 def _each_child(cache: Cache, db: Database, query: GetChildren) -> Iterator[Child]:
     after = query.after
-    while rows := db.run("children_page", query.ref.number, after, _PAGE):
-        for (
-            key,
-            number,
-            created_ms,
-            queue_id,
-            name,
-            state,
-            reason,
-            message,
-            value,
-            content_type,
-            *rest,
-        ) in rows:
-            custom_id, *error = rest
+    while rows := sql.children_page(db, query.ref.number, after, _PAGE):
+        for row in rows:
             yield Child(
-                key=key,
-                ref=JobRef(number, created_ms),
-                queue=cache.queue_names[queue_id],
-                name=name,
-                state=State(state),
-                value=value or b"",
-                value_content_type=content_type or "",
-                finish_reason=reason or 0,
-                finish_message=message or "",
-                error=job_rows.to_error(error),
-                custom_id=custom_id or "",
+                key=row.key,
+                ref=JobRef(row.id, row.created_ms),
+                queue=cache.queue_names[row.queue_id],
+                name=row.name,
+                state=State(row.state),
+                value=row.data or b"",
+                value_content_type=row.content_type or "",
+                finish_reason=row.finish_reason or 0,
+                finish_message=row.finish_message or "",
+                error=job_rows.to_error(row),
+                custom_id=row.custom_id or "",
             )
         if len(rows) < _PAGE:
             return
-        after = number
+        after = rows[-1].id
 
 
 class _Root(msgspec.Struct):
@@ -311,32 +300,32 @@ def _select_roots(
     page: list[int] = []
     last_scanned = query.after
     rows = _roots(db, query)
-    for scanned, (number, queue_id, state, run_at, template, created_ms) in enumerate(rows):
+    for scanned, row in enumerate(rows):
         if scanned == filters.MAX_SCANNED_ROWS:
             return page, last_scanned
-        root = _Root(cache.queue_names[queue_id], State(state), run_at)
-        is_too_old = created_ms <= query.created_after_ms
-        is_too_new = bool(query.created_before_ms) and created_ms >= query.created_before_ms
+        root = _Root(cache.queue_names[row.queue_id], State(row.state), row.due_at)
+        is_too_old = row.created_ms <= query.created_after_ms
+        is_too_new = bool(query.created_before_ms) and row.created_ms >= query.created_before_ms
         is_in_range = not is_too_old and not is_too_new
-        if is_in_range and filters.flow_matches(query, root, template, now_ms):
+        if is_in_range and filters.flow_matches(query, root, row.template, now_ms):
             if len(page) == query.limit:
                 return page, page[-1]
-            page.append(number)
-        last_scanned = number
+            page.append(row.root_id)
+        last_scanned = row.root_id
     return page, None
 
 
-def _roots(db: Database, query: ListFlows) -> Iterator[Row]:
+def _roots(db: Database, query: ListFlows) -> Iterator[sql.FlowRootRow]:
     before = schema.MAX_JOB_NUMBER if query.after is None else query.after
     if query.awaiting_approval:
         yield from approval_queries.waiting_roots(db, before)
         return
     while rows := (
-        db.run("newest_flows_of_template", before, _ROWS, query.template)
+        sql.newest_flows_of_template(db, before, _ROWS, query.template)
         if query.template
-        else db.run("newest_flows", before, _ROWS)
+        else sql.newest_flows(db, before, _ROWS)
     ):
         yield from rows
         if len(rows) < _ROWS:
             return
-        before, *_ = rows[-1]
+        before = rows[-1].root_id

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,6 +16,7 @@ from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.messages.jobs import JobRecord, Wait
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import WaitReason
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import step_details
@@ -30,7 +32,7 @@ def explain(db: Database, job: Job) -> Wait | None:
     Return None for a loop that is waiting for its items, because that is an ordinary wait of a
     parent for its children.
     """
-    rows = db.run("graph_step_info", job.number)
+    rows = sql.graph_step_info(db, job.number)
     if not rows:
         # The job is not a step, so it is a loop's item that waits for the loop's parallelism limit.
         return Wait(WaitReason.PARALLELISM, since_at_ms=job.created_ms)
@@ -60,7 +62,7 @@ def _wait_for_own_steps(db: Database, graph: Job) -> Wait | None:
 
     Clean-up steps count only once the graph has let them start.
     """
-    steps = _outcomes(db, "step_outcomes", graph.number)
+    steps = _outcomes(db, sql.step_outcomes, graph.number)
     if not steps:
         return None
     is_cleaning_up = bool(graph.graph_flags & CLEANING)
@@ -74,11 +76,11 @@ def _prerequisites(db: Database, job: Job, *, is_cleanup: bool) -> list[Outcome]
 
     These are its dependencies, except that a clean-up step first waits for all the ordinary steps.
     """
-    dependencies = _outcomes(db, "dependency_outcomes", job.number)
+    dependencies = _outcomes(db, sql.dependency_outcomes, job.number)
     if not is_cleanup:
         return dependencies
-    ((_, graph_number),) = db.run_each("graphs_of_steps", [job.number])
-    steps = _outcomes(db, "step_outcomes", graph_number)
+    ((_, graph_number),) = sql.graphs_of_steps(db, [job.number])
+    steps = _outcomes(db, sql.step_outcomes, graph_number)
     unfinished_ordinary_steps = [step for step in steps if step.unfinished and not step.cleanup]
     return unfinished_ordinary_steps or dependencies
 
@@ -92,7 +94,7 @@ def _wait_for_steps(db: Database, job: Job, steps: list[Outcome]) -> Wait:
     first_unfinished = None
     if unfinished:
         number = unfinished[0].number
-        first_unfinished = JobRef(number, db.scalar("job_created_ms", number))
+        first_unfinished = JobRef(number, sql.job_created_ms(db, number))
     return Wait(
         WaitReason.STEPS,
         first_unfinished,
@@ -109,7 +111,7 @@ def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None
     The node itself or a graph around it may be waiting. If several are, the outermost is described.
     """
     may_have_waiters = bool(cache.run_slot_watches)
-    around = db.run("slots_around", job.number) if may_have_waiters else []
+    around = sql.slots_around(db, job.number) if may_have_waiters else []
     waiting = [graph for graph, _, held in around if not held]
     if not waiting:
         return None
@@ -162,18 +164,24 @@ def _slot_waits(
     if not graphs:
         return {}
     waits = {}
-    rows = db.run_each("slot_waits", graphs, view.MAX_JOBS_AHEAD)
-    for graph, since_ms, until_ms, ahead, holder_number, holder_created_ms, holder_queue_id in rows:
+    rows = sql.slot_waits(db, graphs, view.MAX_JOBS_AHEAD)
+    for row in rows:
         holder = None
-        if holder_number is not None:
-            holder_queue = cache.queue_names[holder_queue_id]
+        if row.holder_id is not None:
+            assert row.holder_created_ms is not None
+            assert row.holder_queue_id is not None
+            holder_queue = cache.queue_names[row.holder_queue_id]
             if queue_scope.allowed(holder_queue, allowed):
-                holder = JobRef(holder_number, holder_created_ms)
-        until_at_ms = until_ms or 0  # 0 means no deadline.
+                holder = JobRef(row.holder_id, row.holder_created_ms)
+        until_at_ms = row.expires_at or 0  # 0 means no deadline.
         if cache.restore_held_at_ms:
             until_at_ms = 0  # No deadline is reported while the broker is on hold after a restore.
-        waits[graph] = Wait(
-            WaitReason.SLOT, holder, since_at_ms=since_ms, until_at_ms=until_at_ms, jobs_ahead=ahead
+        waits[row.graph_id] = Wait(
+            WaitReason.SLOT,
+            holder,
+            since_at_ms=row.since_ms,
+            until_at_ms=until_at_ms,
+            jobs_ahead=row.jobs_ahead,
         )
     return waits
 
@@ -192,5 +200,7 @@ def with_items(db: Database, tree: FlowTree) -> FlowTree:
     return replace(tree, children=children)
 
 
-def _outcomes(db: Database, statement: str, number: int) -> list[Outcome]:
-    return graph_rows.outcomes(db.run_each(statement, [number]))[number]
+def _outcomes(
+    db: Database, statement: Callable[[Database, list[int]], Sequence[sql.OutcomeRow]], number: int
+) -> list[Outcome]:
+    return graph_rows.outcomes(statement(db, [number]))[number]

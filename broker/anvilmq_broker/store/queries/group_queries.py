@@ -16,6 +16,7 @@ from anvilmq_broker.domain.messages.queues import GroupWait
 from anvilmq_broker.domain.queues import groups as group_rules
 from anvilmq_broker.domain.queues.groups import BLOCKED, Group, GroupState
 from anvilmq_broker.domain.state import State, WaitReason
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import group_rows
@@ -67,9 +68,7 @@ def longest_waits(
     ]
     if not scopes:
         return {}
-    rows = db.run_rows(
-        "group_waits", scopes, now_ms, max(_MAX_CHECKED_WAITS // len(scopes), 5), *_HELD
-    )
+    rows = sql.group_waits(db, scopes, now_ms, max(_MAX_CHECKED_WAITS // len(scopes), 5), *_HELD)
     # Other jobs, such as those of a paused group, can fill that sample. So also read the groups of
     # as many queues as fit.
     costs = sorted(
@@ -78,17 +77,19 @@ def longest_waits(
     )
     if fitting := bisect_right(list(accumulate(cost for cost, _ in costs)), _MAX_CHECKED_WAITS):
         chosen = [queue_id for _, queue_id in costs[:fitting]]
-        rows += db.run_each(
-            "waits_of_groups", chosen, now_ms, _MAX_CHECKED_WAITS, _CHECKED_MEMBERS, *_HELD
+        rows += sql.waits_of_groups(
+            db, chosen, now_ms, _MAX_CHECKED_WAITS, _CHECKED_MEMBERS, *_HELD
         )
     waits: dict[str, GroupWait] = {}
-    for queue_id, group_id, run_at, order_key, *holder in rows:
-        name = cache.queue_names[queue_id]
+    for row in rows:
+        name = cache.queue_names[row.queue_id]
         age_ms = now_ms - group_rules.due_at(
-            cache.queues[name].controls.settings, run_at, order_key
+            cache.queues[name].controls.settings, row.run_at, row.order_key
         )
         if name not in waits or age_ms > waits[name].age_ms:
-            waits[name] = GroupWait(group_id, age_ms, JobRef(*holder))
+            waits[name] = GroupWait(
+                row.group_id, age_ms, JobRef(row.holder_id, row.holder_created_ms)
+            )
     return waits
 
 
@@ -177,8 +178,8 @@ def explain(
         since = group.halted_at or group.paused_at or 0
         return Wait(WaitReason.GROUP_PAUSED, _halted_by(db, queue_id, group), since_at_ms=since)
     if state is GroupState.BUSY:
-        ((number, created_ms, worker_id, started_at),) = db.run(
-            "group_active_job", queue_id, group.group_id
+        ((number, created_ms, worker_id, started_at),) = sql.group_active_job(
+            db, queue_id, group.group_id
         )
         return Wait(WaitReason.GROUP_BUSY, JobRef(number, created_ms), worker_id, started_at)
     if (first := group.next_member()) is not None and first.due_at > now_ms:
@@ -197,10 +198,10 @@ def head_of(db: Database, group: Group) -> JobRef | None:
     """Return the job that the group starts or resumes next."""
     if (member := group.next_member()) is None:
         return None
-    return JobRef(member.number, db.scalar("job_created_ms", member.number))
+    return JobRef(member.number, sql.job_created_ms(db, member.number))
 
 
 def _halted_by(db: Database, queue_id: int, group: Group) -> JobRef | None:
     if group.halted_at is None:
         return None
-    return JobRef(*db.run("group_halted_by", queue_id, group.group_id)[0])
+    return JobRef(*sql.group_halted_by(db, queue_id, group.group_id)[0])

@@ -21,7 +21,7 @@ from anvilmq_broker.domain.messages.jobs import (
     Wait,
 )
 from anvilmq_broker.domain.state import WaitReason
-from anvilmq_broker.store import ready_queue
+from anvilmq_broker.store import ready_queue, sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
@@ -152,11 +152,7 @@ def _with_suspects(cache: Cache, db: Database, job: Job, head: Job, wait: Wait) 
     """List the running suspects if `head`, which is the job itself or the head of its group, is a
     suspect too.
     """
-    rows = (
-        db.run_each("suspects_among", sorted({head.number, *cache.suspects}))
-        if head.stalled
-        else []
-    )
+    rows = sql.suspects_among(db, sorted({head.number, *cache.suspects})) if head.stalled else []
     if all(number != head.number for number, *_ in rows):
         return wait
     running = {
@@ -185,7 +181,7 @@ def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
         if head.number != group.head:  # A suspended job resumes first.
             ahead = min(ahead + 1, view.MAX_JOBS_AHEAD)
         position = (job.group_id, job.order_key, job.number)
-        ahead += db.scalar("group_members_before", queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
+        ahead += sql.group_members_before(db, queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
     return _with_suspects(
         cache, db, job, head, Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead)
     )
@@ -200,9 +196,14 @@ def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:
         due.jobs
         for due in ready_queue.count_due(db, queue, now_ms, view.MAX_JOBS_AHEAD, job.priority)
     )
-    position = (job.priority, job.ready_at_ms, job.ready_seq)
-    return ahead + int(
-        db.scalar("due_before", queue, *position, now_ms, view.MAX_JOBS_AHEAD - ahead)
+    return ahead + sql.due_before(
+        db,
+        queue_id=queue,
+        priority=job.priority,
+        ready_at=job.ready_at_ms,
+        ready_seq=job.ready_seq,
+        now_ms=now_ms,
+        max_rows=view.MAX_JOBS_AHEAD - ahead,
     )
 
 
@@ -210,10 +211,10 @@ def list_logs(cache: Cache, db: Database, query: ListJobLogs) -> LogPage | Rejec
     job = records.find_job(cache, db, query.ref)
     if job is None:
         return rejections.job_not_found(query.ref)
-    lines = db.run("list_log_lines", job.number, query.after, query.limit + 1)
+    lines = sql.list_log_lines(db, job.number, query.after, query.limit + 1)
     page = lines[: query.limit]
-    last_line = max((line for line, *_ in page), default=None)
+    last_line = max((row.line for row in page), default=None)
     return LogPage(
-        [LogLine(at_ms, level, text, attempt) for _, at_ms, level, attempt, text in page],
+        [LogLine(row.at_ms, row.level, row.text, row.attempt) for row in page],
         last_line if len(lines) > query.limit else None,
     )

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from anvilmq_broker.store import schema
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 
 
-def scan(db: Database, statement: str, after: str, prefix: str, page_size: int) -> Iterator[Row]:
+def scan[NamedRow: tuple[str, *tuple[object, ...]]](
+    db: Database,
+    statement: Callable[[Database, str, str, str, int], list[NamedRow]],
+    after: str,
+    prefix: str,
+    page_size: int,
+) -> Iterator[NamedRow]:
     """Yield the rows whose names have the prefix and follow `after`. The statement's first column
     is the name.
     """
-    while rows := db.run(statement, after, prefix, prefix + schema.MAX_TEXT, page_size):
+    while rows := statement(db, after, prefix, prefix + schema.MAX_TEXT, page_size):
         yield from rows
         if len(rows) < page_size:
             return
-        after, *_ = rows[-1]
+        after = rows[-1][0]

@@ -21,7 +21,7 @@ from anvilmq_broker.domain.messages.queues import (
 )
 from anvilmq_broker.domain.queues import queue_scope, throttling
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import ready_queue
+from anvilmq_broker.store import ready_queue, sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import group_queries, job_scans, recent_failures, slot_lines
@@ -48,7 +48,7 @@ def get_queue(cache: Cache, db: Database, query: GetQueue, now_ms: int) -> Queue
     records = _records(cache, db, [query.queue], now_ms)
     _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
     if query.count_prioritized:
-        rows = db.run("count_prioritized_jobs", queue.id, now_ms, _MAX_COUNTED_PRIORITIZED)
+        rows = sql.count_prioritized_jobs(db, queue.id, now_ms, _MAX_COUNTED_PRIORITIZED)
         (prioritized,) = rows[0]
         records = [replace(records[0], prioritized=prioritized)]
     return QueuePage(_with_retrying(cache, db, records) if query.count_due_as_waiting else records)
@@ -115,8 +115,8 @@ def _adjust_counts(
     """
     ordered = [record for record in records if record.controls.settings.ordering_delay_ms]
     for statement, checked, stored, reported in (
-        ("count_due_delayed_jobs", records if count_due else [], State.DELAYED, State.WAITING),
-        ("count_jobs_in_ordering_delay", ordered, State.WAITING, State.DELAYED),
+        (sql.count_due_delayed_jobs, records if count_due else [], State.DELAYED, State.WAITING),
+        (sql.count_jobs_in_ordering_delay, ordered, State.WAITING, State.DELAYED),
     ):
         if counts := {
             cache.queues[record.name].id: record.counts
@@ -124,7 +124,7 @@ def _adjust_counts(
             if record.counts[stored]
         }:
             limit = _limit_per_queue([by_state[stored] for by_state in counts.values()])
-            for queue_id, jobs in db.run_each(statement, list(counts), limit, now_ms):
+            for queue_id, jobs in statement(db, list(counts), limit, now_ms):
                 counts[queue_id][stored] -= jobs
                 counts[queue_id][reported] += jobs
 
@@ -143,7 +143,7 @@ def _with_retrying(cache: Cache, db: Database, records: list[QueueRecord]) -> li
     limit = max(_MAX_CHECKED_RETRIES // len(scopes), 5)
     retrying: Counter[int] = Counter()
     capped = set()
-    for queue_id, packed in db.run_rows("count_retrying_jobs", scopes, limit):
+    for queue_id, packed in sql.count_retrying_jobs(db, scopes, limit):
         checked, failing = divmod(packed, 65_536)
         retrying[queue_id] += failing
         if checked == limit:

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries.merged_scans import Scope, split_numbers
@@ -53,13 +54,13 @@ def narrow(
     if not ranges:
         return Narrowed(set(), scopes)
     limit = MAX_SORTED_JOBS // len(ranges)
-    rows = db.run_rows("count_jobs_by_run_at", ranges, limit + 1)
+    rows = sql.count_jobs_by_run_at(db, ranges, limit + 1)
     wanted = {(queue_id, state): jobs for queue_id, state, jobs in rows}
 
     # The index of due times has only some of the waiting jobs. The ready queue has the others.
     ready_args = (_only_priority(job_filter), now_ms, limit + 1)
     if queue_ids := [queue_id for queue_id, state in wanted if state == State.WAITING]:
-        for queue_id, jobs in db.run_each("count_ready_jobs_of_priority", queue_ids, *ready_args):
+        for queue_id, jobs in sql.count_ready_jobs_of_priority(db, queue_ids, *ready_args):
             wanted[queue_id, State.WAITING] += jobs
 
     small = {
@@ -67,12 +68,12 @@ def narrow(
         for scope, jobs in wanted.items()
         if jobs <= min(limit, _SORTED_PER_SKIPPED * (cache.jobs_in(count_key(*scope)) - jobs))
     }
-    rows = []
+    joined_ids = []
     if queue_ids := [queue_id for queue_id, state in small if state == State.WAITING]:
-        rows += db.run_each("list_ready_jobs_of_priority", queue_ids, *ready_args)
+        joined_ids += sql.list_ready_jobs_of_priority(db, queue_ids, *ready_args)
     if ranges := [one for one in ranges if (one.queue_id, one.state) in small]:
-        rows += db.run_rows("list_jobs_by_run_at", ranges, limit)
-    numbers = {number for (joined,) in rows for number in split_numbers(joined)}
+        joined_ids += sql.list_jobs_by_run_at(db, ranges, limit)
+    numbers = {number for (joined,) in joined_ids for number in split_numbers(joined)}
     return Narrowed(numbers, [scope for scope in scopes if scope not in small])
 
 
@@ -83,7 +84,7 @@ def _without_complete_ranges(db: Database, ranges: list[_TimeRange]) -> list[_Ti
         for queue_id, state, after_ms, until_ms in ranges
         if until_ms == END_OF_TIME_MS
     ]
-    rows = db.run_rows("count_jobs_by_run_at", due, 1) if due else []
+    rows = sql.count_jobs_by_run_at(db, due, 1) if due else []
     complete = {(queue_id, state) for queue_id, state, jobs in rows if not jobs}
     return [one for one in ranges if (one.queue_id, one.state) not in complete]
 
@@ -101,7 +102,7 @@ def _without_dominant_priority(
     if not sizes:
         return ranges
     limit = MAX_SORTED_JOBS // _SORTED_PER_SKIPPED // len(sizes) + 1
-    rows = db.run_each("count_jobs_of_other_priorities", list(sizes), priority, limit)
+    rows = sql.count_jobs_of_other_priorities(db, list(sizes), priority, limit)
     dominated = {
         (queue_id, State.WAITING)
         for queue_id, others in rows

@@ -12,9 +12,9 @@ from anvilmq_broker.domain.messages.receipts import (
     ReceiptPage,
     ReceiptRecord,
 )
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.cache import Cache
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.rows import job_rows
 
@@ -25,11 +25,11 @@ def get_receipt(
     cache: Cache, db: Database, query: GetReceipt, now_ms: int
 ) -> ReceiptFound | Rejection:
     queue = cache.queues.get(query.queue)
-    rows = db.run("get_receipt", queue.id, query.name, query.key) if queue else []
-    receipt = job_rows.to_receipt(rows[0], query.queue, query.name, query.key) if rows else None
+    rows = sql.get_receipt(db, queue.id, query.name, query.key) if queue else []
+    receipt = job_rows.to_receipt(rows[0], query.queue) if rows else None
     if receipt is None or not receipt.live(now_ms):
         return rejections.receipt_not_found(query.queue, query.name, query.key)
-    return ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *rows[0])))
+    return ReceiptFound(_receipt(cache, db, query.queue, rows[0]))
 
 
 def list_receipts(cache: Cache, db: Database, query: ListReceipts, now_ms: int) -> ReceiptPage:
@@ -45,9 +45,8 @@ def list_receipts(cache: Cache, db: Database, query: ListReceipts, now_ms: int) 
     while scanned < filters.MAX_SCANNED_ROWS:
         rows = _receipt_rows(db, queue.id, query, after, now_ms, fetch_size)
         for row in rows:
-            name, key, *_ = row
-            scanned, after = scanned + 1, (name, key)
-            if key.startswith(query.key_prefix):
+            scanned, after = scanned + 1, (row.name, row.key)
+            if row.key.startswith(query.key_prefix):
                 page.append(_receipt(cache, db, query.queue, row))
                 if len(page) == query.limit:
                     return ReceiptPage(page, after)
@@ -63,36 +62,35 @@ def _receipt_rows(
     after: tuple[str, str],
     now_ms: int,
     fetch_size: int,
-) -> list[Row]:
+) -> list[sql.ReceiptRow]:
     if not query.name:
-        return db.run("list_receipts", queue_id, *after, now_ms, fetch_size)
+        return sql.list_receipts(db, queue_id, *after, now_ms, fetch_size)
     _, after_key = after
     below = query.key_prefix + schema.MAX_TEXT
-    return db.run(
-        "list_receipts_of_name",
-        queue_id,
-        query.name,
-        after_key,
-        query.key_prefix,
-        below,
-        now_ms,
-        fetch_size,
+    return sql.list_receipts_of_name(
+        db,
+        queue_id=queue_id,
+        name=query.name,
+        after_key=after_key,
+        from_key=query.key_prefix,
+        below_key=below,
+        now_ms=now_ms,
+        page=fetch_size,
     )
 
 
-def _receipt(cache: Cache, db: Database, queue: str, row: Row) -> ReceiptRecord:
-    name, key, singleton, number, created, digest, receipt_created_ms, expires = row
-    ref = JobRef(number, created)
+def _receipt(cache: Cache, db: Database, queue: str, row: sql.ReceiptRow) -> ReceiptRecord:
+    ref = JobRef(row.job_id, row.job_created_ms)
     holder = records.find_job(cache, db, ref)
     return ReceiptRecord(
         queue,
-        name,
-        key,
-        bool(singleton),
+        row.name,
+        row.key,
+        bool(row.singleton),
         ref,
         int(holder.state) if holder else 0,
-        digest,
-        receipt_created_ms,
-        expires or 0,
+        row.digest,
+        row.created_ms,
+        row.expires_at or 0,
         holder.flow if holder else None,
     )

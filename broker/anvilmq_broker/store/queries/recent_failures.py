@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.queues import FailureSource, QueueRecord
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import handled_failures
@@ -46,7 +47,7 @@ def _sources(
     limit = max(_MIN_JOBS_PER_QUEUE, min(share, _MAX_JOBS_PER_QUEUE))
     numbers = [
         int(number)
-        for (listed,) in db.run_each("recently_failed_jobs", queue_ids, after_ms, limit)
+        for (listed,) in sql.recently_failed_jobs(db, queue_ids, after_ms, limit)
         if listed
         for number in listed.split(",")
     ]
@@ -54,12 +55,14 @@ def _sources(
     if not numbers:
         return sources
     finish_times: defaultdict[tuple[int, str, str, bool], list[int]] = defaultdict(list)
-    rows = db.run_each("failure_sources", numbers)
-    handled = handled_failures.find(db, [number for number, level, *_ in rows if level > 1])
-    for number, _, queue_id, scheduler, template, is_direct, at_ms in rows:
-        if number in handled:
+    rows = sql.failure_sources(db, numbers)
+    handled = handled_failures.find(db, [row.id for row in rows if row.level > 1])
+    for row in rows:
+        if row.id in handled:
             continue
-        finish_times[queue_id, scheduler or "", template or "", bool(is_direct)].append(at_ms)
+        finish_times[
+            row.queue_id, row.scheduler or "", row.template or "", bool(row.is_direct)
+        ].append(row.finished_at)
     for (queue_id, scheduler, template, is_direct), times in finish_times.items():
         source = FailureSource(scheduler, template, is_direct, min(times), max(times))
         sources[queue_id].append(source)

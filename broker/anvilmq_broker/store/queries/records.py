@@ -5,7 +5,6 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterable
 from itertools import accumulate
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -15,14 +14,15 @@ from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobRecord
 from anvilmq_broker.domain.queues import dead_letters
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import job_rows, old_failure_rows
 
 
 def find_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
     """Return the job as clients see it, or None if it does not exist."""
-    rows = db.run("get_job", ref.number, ref.created_ms)
+    rows = sql.get_job(db, ref.number, ref.created_ms)
     if not rows:
         return None
     return _as_reported(cache, job_rows.to_job(rows[0], cache.queue_names.__getitem__))
@@ -38,36 +38,40 @@ def _as_reported(cache: Cache, job: Job) -> Job:
 
 def bodies_of(db: Database, numbers: list[int]) -> dict[int, view.Body]:
     """Return each job's payload, metadata, result and progress."""
-    return {row[0]: _to_body(row) for row in db.run_each("get_bodies", numbers)}
+    return {row.job_id: _to_body(row) for row in sql.get_bodies(db, numbers)}
 
 
 def chains_of(db: Database, numbers: list[int]) -> dict[int, dead_letters.Chain]:
     """Return the failures that led to each of these jobs that is a dead letter."""
     return {
-        number: dead_letters.decode(stored)
-        for number, stored in db.run_each("get_failed_jobs", numbers)
+        number: dead_letters.decode(stored) for number, stored in sql.get_failed_jobs(db, numbers)
     }
 
 
-def _to_body(row: Row) -> view.Body:
-    _, content_type, headers, labels, progress, data, result_type, result = row
+def _to_body(row: sql.BodyRow) -> view.Body:
     return view.Body(
-        data, content_type or "", job_rows.unpack_strings(headers), job_rows.unpack_strings(labels), result or b"", result_type or "", progress or ""
-    )  # fmt: skip
+        row.data,
+        row.content_type or "",
+        job_rows.unpack_strings(row.headers),
+        job_rows.unpack_strings(row.labels),
+        row.result or b"",
+        row.result_content_type or "",
+        row.progress or "",
+    )
 
 
 def attempts_of(db: Database, numbers: list[int]) -> dict[int, list[AttemptRecord]]:
     """Return each job's stored attempts, oldest first."""
     attempts: dict[int, list[AttemptRecord]] = {number: [] for number in numbers}
-    for number, *row in db.run_each("list_attempts", numbers):
-        insort(attempts[number], job_rows.to_attempt(row), key=lambda attempt: attempt.start)
+    for row in sql.list_attempts(db, numbers):
+        insort(attempts[row.job_id], job_rows.to_attempt(row), key=lambda attempt: attempt.start)
     return attempts
 
 
 def nodes_of(db: Database, jobs: Iterable[Job]) -> dict[int, Node]:
     """Return the positions of the jobs that are in flows."""
     in_flows = sorted({job.number for job in jobs if job.flow})
-    return job_rows.to_nodes(db.run_each("nodes_of", in_flows)) if in_flows else {}
+    return job_rows.to_nodes(sql.nodes_of(db, in_flows)) if in_flows else {}
 
 
 def summaries(cache: Cache, db: Database, numbers: list[int]) -> list[JobRecord]:
@@ -85,7 +89,7 @@ def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int)
     """Load existing jobs with their payloads and attempts, in order, until their size reaches
     `max_bytes`.
     """
-    sizes: dict[int, int] = dict(db.run_each("get_body_sizes", numbers))
+    sizes: dict[int, int] = dict(sql.get_body_sizes(db, numbers))
     totals = list(accumulate(sizes[number] for number in numbers))
     numbers = numbers[: bisect_left(totals, max_bytes) + 1]
     bodies = bodies_of(db, numbers)
@@ -111,7 +115,7 @@ def mark_outlived(cache: Cache, db: Database, jobs: list[JobRecord]) -> list[Job
     ]
     old = old_failure_rows.among(db, cache, [job.number for job in finished])
     named = [job.number for job in finished if job.custom_id and job.number not in old]
-    freed = {number for (number,) in db.run_each("freed_custom_ids", named)} if named else set()
+    freed = {number for (number,) in sql.freed_custom_ids(db, named)} if named else set()
     return [
         replace(job, is_old_failure=job.number in old, custom_id="", former_custom_id=job.custom_id)
         if job.number in old or job.number in freed
@@ -120,11 +124,13 @@ def mark_outlived(cache: Cache, db: Database, jobs: list[JobRecord]) -> list[Job
     ]
 
 
-def load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, Node | None]]:
+def load_jobs(
+    cache: Cache, db: Database, numbers: list[int]
+) -> list[tuple[Job, bytes | None, Node | None]]:
     """Return each job with its packed labels and its position in a flow."""
-    rows = db.run_each("get_labelled_jobs", numbers) if numbers else []
+    rows = sql.get_labelled_jobs(db, numbers) if numbers else []
     jobs = [
-        (_as_reported(cache, job_rows.to_job(row[:-1], cache.queue_names.__getitem__)), row[-1])
+        (_as_reported(cache, job_rows.to_job(row, cache.queue_names.__getitem__)), row.labels)
         for row in rows
     ]
     nodes = nodes_of(db, [job for job, _ in jobs])

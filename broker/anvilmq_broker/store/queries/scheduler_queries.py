@@ -5,9 +5,9 @@ queues.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from operator import attrgetter, itemgetter
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,7 +19,6 @@ from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.messages.owners import (
     DefinitionPage,
     DefinitionRecord,
-    LastRun,
     ListDefinitions,
     Owner,
 )
@@ -34,16 +33,19 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules import definitions
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import DefinitionType, State
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.cache import Cache
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import name_scans, records
 from anvilmq_broker.store.rows import (
     definition_scopes,
     dependencies,
+    job_rows,
     scheduler_results,
     scheduler_rows,
+    template_results,
 )
+from anvilmq_broker.store.rows.scheduler_rows import OwnedRow
 
 PAGE_BYTES: Final = 3 << 20
 """Maximum size of the stored specs on a page. A larger scheduler gets a page to itself."""
@@ -86,10 +88,8 @@ def _recent_runs(
 def recent_run_numbers(db: Database, scheduler_id: int, last_run: JobRef | None) -> list[int]:
     """Return the runs of a scheduler's latest ticks and manual triggers, newest first."""
     numbers = {last_run.number} if last_run else set()
-    for statement in ("recent_ticks", "recent_triggers"):
-        numbers.update(
-            number for (number,) in db.run(statement, scheduler_id, _RECENT_RUNS) if number
-        )
+    for statement in (sql.recent_ticks, sql.recent_triggers):
+        numbers.update(number for (number,) in statement(db, scheduler_id, _RECENT_RUNS) if number)
     return sorted(numbers, reverse=True)
 
 
@@ -128,7 +128,7 @@ def _with_undone(db: Database, records: list[SchedulerRecord]) -> list[Scheduler
 def last_state(db: Database, definition: Scheduler, now_ms: int) -> int:
     """Return the reported state of the scheduler's last run, or 0 if that run does not exist."""
     rows = (
-        db.run("job_state", definition.last_run.number, definition.last_run.created_ms)
+        sql.job_state(db, definition.last_run.number, definition.last_run.created_ms)
         if definition.last_run
         else []
     )
@@ -142,14 +142,21 @@ def list_schedulers(db: Database, query: ListSchedulers, now_ms: int) -> Schedul
     if query.ticks_only:
         return _list_ticks(db, query, now_ms)
     names, cursor = _select_names(db, query)
-    rows = db.run_rows("get_listed_schedulers", [(name,) for name in names]) if names else []
+    rows = sql.get_listed_schedulers(db, [(name,) for name in names]) if names else []
     page = []
-    for state, run_at, *columns in rows:
-        reported = view.effective_state(State(state), run_at, now_ms) if state else 0
-        stored = scheduler_rows.to_stored(tuple(columns))
-        page.append(definitions.record(stored.definition, int(reported)))
+    for row in rows:
+        reported = _last_run_state(row, now_ms)
+        stored = scheduler_rows.to_stored(row)
+        page.append(definitions.record(stored.definition, reported))
     page.sort(key=attrgetter("name"))
     return SchedulerPage(_with_undone(db, _with_health(db, page, now_ms)), cursor)
+
+
+def _last_run_state(row: sql.ListedSchedulerRow | sql.SchedulerTickRow, now_ms: int) -> int:
+    """Return the reported state of a listed scheduler's last run, or 0 if that does not exist."""
+    if row.last_run_state is None or row.last_run_due_at is None:
+        return 0
+    return int(view.effective_state(State(row.last_run_state), row.last_run_due_at, now_ms))
 
 
 def _select_names(db: Database, query: ListSchedulers) -> tuple[list[str], str]:
@@ -157,7 +164,7 @@ def _select_names(db: Database, query: ListSchedulers) -> tuple[list[str], str]:
     names: list[str] = []
     last = query.after
     size = 0
-    rows = name_scans.scan(db, "list_scheduler_names", query.after, query.name_prefix, _ROWS)
+    rows = name_scans.scan(db, sql.list_scheduler_names, query.after, query.name_prefix, _ROWS)
     for scanned, (name, queue, template_name, spec_bytes) in enumerate(rows):
         if scanned == filters.MAX_SCANNED_ROWS:
             return names, last
@@ -171,17 +178,17 @@ def _select_names(db: Database, query: ListSchedulers) -> tuple[list[str], str]:
 
 
 def _list_ticks(db: Database, query: ListSchedulers, now_ms: int) -> SchedulerPage:
-    rows = db.run("list_scheduler_ticks", query.after, _ROWS)
+    rows = sql.list_scheduler_ticks(db, query.after, _ROWS)
     ticks = [
         (
-            name,
-            tick_ms or 0,
-            bool(state) and view.effective_state(State(state), run_at, now_ms) == State.WAITING,
+            row.name,
+            row.next_tick_ms or 0,
+            _last_run_state(row, now_ms) == State.WAITING,
         )
-        for name, queue, template_name, tick_ms, state, run_at in rows
-        if filters.definition_matches(query, name, queue or "", template_name or "")
+        for row in rows
+        if filters.definition_matches(query, row.name, row.queue or "", row.template or "")
     ]
-    return SchedulerPage([], rows[-1][0] if len(rows) == _ROWS else "", ticks)
+    return SchedulerPage([], rows[-1].name if len(rows) == _ROWS else "", ticks)
 
 
 def list_definitions(
@@ -193,12 +200,12 @@ def list_definitions(
     page: list[DefinitionRecord] = []
     last: Cursor = ("", "", "", 0, "")
     rows = heapq.merge(
-        _owned(db, query, "list_owned", DefinitionType.SCHEDULER),
-        _owned(db, query, "list_owned_templates", DefinitionType.TEMPLATE),
+        _owned(db, query, sql.list_owned, DefinitionType.SCHEDULER),
+        _owned(db, query, sql.list_owned_templates, DefinitionType.TEMPLATE),
         _owned_queues(cache, query),
         key=itemgetter(0),
     )
-    for scanned, (cursor, (owner, *row)) in enumerate(rows):
+    for scanned, (cursor, owner, row) in enumerate(rows):
         if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return DefinitionPage(_with_health(db, page, now_ms), last)
         *_, kind, name = cursor
@@ -210,37 +217,37 @@ def list_definitions(
 
 
 def _owned(
-    db: Database, query: ListDefinitions, statement: str, type_: int
-) -> Iterator[tuple[Cursor, Row]]:
-    """Yield a cursor and a row for each scheduler or template that a Kubernetes resource owns.
+    db: Database, query: ListDefinitions, statement: scheduler_rows.ListOwned, type_: int
+) -> Iterator[tuple[Cursor, Owner, OwnedRow | None]]:
+    """Yield each scheduler or template that a Kubernetes resource owns, with its cursor.
 
     `statement` lists the definitions of `type_`, ordered by their owner's kind, namespace and name.
     The scan starts at the query's cursor, and stops once it passes the requested kind or namespace.
     """
     cursor = _start_cursor(query, type_)
-    while rows := db.run(statement, *cursor, _ROWS):
-        for kind, namespace, owner_name, definition_name, encoded_owner, *details in rows:
-            if query.kind and kind != query.kind:
+    while rows := statement(db, *cursor, _ROWS):
+        for row in rows:
+            if query.kind and row.owner_kind != query.kind:
                 return
-            if query.kind and query.namespace and namespace > query.namespace:
+            if query.kind and query.namespace and row.owner_namespace > query.namespace:
                 return
-            yield (
-                (kind, namespace, owner_name, type_, definition_name),
-                (scheduler_rows.decode_owner(encoded_owner), *details),
-            )
+            position = (row.owner_kind, row.owner_namespace, row.owner_name, type_, row.name)
+            yield position, scheduler_rows.decode_owner(row.owner), row
         if len(rows) < _ROWS:
             return
-        cursor = (kind, namespace, owner_name, definition_name)
+        cursor = (row.owner_kind, row.owner_namespace, row.owner_name, row.name)
 
 
-def _owned_queues(cache: Cache, query: ListDefinitions) -> list[tuple[Cursor, Row]]:
+def _owned_queues(
+    cache: Cache, query: ListDefinitions
+) -> list[tuple[Cursor, Owner, OwnedRow | None]]:
     owners = {
         (owner.kind, owner.namespace, owner.name, int(DefinitionType.QUEUE), name): owner
         for name, queue in cache.queues.items()
         if (owner := queue.controls.owner) and filters.owner_matches(query, owner)
     }
     return [
-        (cursor, (owners[cursor],))
+        (cursor, owners[cursor], None)
         for cursor in sorted(owners)
         if query.after is None or cursor > query.after
     ]
@@ -258,24 +265,21 @@ def _start_cursor(query: ListDefinitions, type_: int) -> tuple[str, str, str, st
     return max(first, (kind, namespace, owner, name))
 
 
-def _owned_record(cursor: Cursor, row: Sequence[Any], owner: Owner) -> DefinitionRecord:
+def _owned_record(cursor: Cursor, row: OwnedRow | None, owner: Owner) -> DefinitionRecord:
     *_, type_, name = cursor
-    if type_ != DefinitionType.SCHEDULER:
-        return DefinitionRecord(
-            DefinitionType(type_),
-            name,
-            owner,
-            last_template_run=LastRun(*row) if any(row) else None,
-        )
-    next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row
+    if row is None:
+        return DefinitionRecord(DefinitionType(type_), name, owner)
+    if isinstance(row, sql.OwnedTemplateRow):
+        last_run = template_results.to_last_run(row)
+        return DefinitionRecord(DefinitionType.TEMPLATE, name, owner, last_template_run=last_run)
     return DefinitionRecord(
         DefinitionType.SCHEDULER,
         name,
         owner,
-        next_tick or 0,
-        last_tick or 0,
-        None if run is None else JobRef(run, run_created_ms),
-        reason or "",
-        message or "",
-        bool(is_flow),
+        row.next_tick_ms or 0,
+        row.last_tick or 0,
+        job_rows.to_ref(row.last_job_id, row.last_job_created_ms),
+        row.problem_reason or "",
+        row.problem_message or "",
+        bool(row.last_is_flow),
     )

@@ -6,11 +6,12 @@ out jobs that cannot match, and `filters.matches` decides on the others.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypedDict
 
 from anvilmq_broker.domain import search
 from anvilmq_broker.domain.messages.jobs import JobFilter
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store import sql
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries.merged_scans import split_numbers
 from anvilmq_broker.store.rows import job_rows
 
@@ -19,14 +20,17 @@ _MAX_ROWS: Final = 7_500
 _MAX_ROWS_WITH_PAYLOADS: Final = 1_000
 
 
-class Page:
-    """Many jobs in one row of JOINED_COLUMNS."""
+class Arguments(TypedDict):
+    """The parameters of JOINED_COLUMNS."""
 
-    def __init__(self, row: Row) -> None:
-        (
-            self.size, self.lowest_number, self.highest_number, self.passed_numbers,
-            self.earliest_ms, self.latest_ms, self.payloads, *self.fields,
-        ) = row  # fmt: skip
+    first_label: bytes | None
+    last_label: bytes | None
+    name: str | None
+    worker_id: str | None
+    error: str | None
+    has_search: int
+    may_be_in_id: int
+    max_payload_bytes: int
 
 
 def applies_to(wanted: JobFilter) -> bool:
@@ -49,38 +53,47 @@ class Sieve:
         self._max_payload_bytes = search.MAX_PAYLOAD_BYTES if has_contents else 0
         self.max_rows = _MAX_ROWS_WITH_PAYLOADS if has_contents else _MAX_ROWS
         labels = [job_rows.pack_entry(*label) for label in wanted.labels.items()]
-        self.args = (
-            labels[0] if labels else None,
-            labels[-1] if len(labels) > 1 else None,
-            wanted.name or None,
-            wanted.worker_id or None,
-            wanted.error or None,
-            int(self._search is not None),
-            int(self._search is not None and self._search.may_be_in_id),
-            self._max_payload_bytes,
+        self.args = Arguments(
+            first_label=labels[0] if labels else None,
+            last_label=labels[-1] if len(labels) > 1 else None,
+            name=wanted.name or None,
+            worker_id=wanted.worker_id or None,
+            error=wanted.error or None,
+            has_search=int(self._search is not None),
+            may_be_in_id=int(self._search is not None and self._search.may_be_in_id),
+            max_payload_bytes=self._max_payload_bytes,
         )
 
-    def read(self, numbers: list[int]) -> Page:
+    def read(self, numbers: list[int]) -> sql.JoinedPageRow:
         """Return the page of the given jobs."""
-        [row] = self._db.run_each("search_jobs", numbers, *self.args)
-        return Page(row)
+        [row] = sql.search_jobs(self._db, numbers, **self.args)
+        return row
 
-    def select(self, page: Page) -> set[int]:
+    def select(self, page: sql.JoinedPageRow) -> set[int]:
         """Return the numbers of the jobs that match the search and may match the other criteria."""
         if self._search is None:
             return set(split_numbers(page.passed_numbers))
-        may_match = self._search.may_match_ids(
-            (page.earliest_ms, page.lowest_number), (page.latest_ms, page.highest_number)
-        ) or self._search.may_match_any(page.fields, page.payloads)
+        fields = [page.errors, page.names, page.custom_ids, page.idempotency_keys]
+        # The creation times are NULL if the page is empty, or if the text cannot be part of an ID.
+        lowest = (page.earliest_ms or 0, page.lowest_number or 0)
+        highest = (page.latest_ms or 0, page.highest_number or 0)
+        may_match = self._search.may_match_ids(lowest, highest) or self._search.may_match_any(
+            fields, page.payloads
+        )
         if not may_match or not page.passed_numbers:
             return set()
         numbers = split_numbers(page.passed_numbers)
         if len(numbers) > ROWS:
             parts = (numbers[first : first + ROWS] for first in range(0, len(numbers), ROWS))
             return {number for part in parts for number in self.select(self.read(part))}
-        rows = self._db.run_each("get_searched_columns", numbers, self._max_payload_bytes)
+        rows = sql.get_searched_columns(self._db, numbers, self._max_payload_bytes)
         return {
-            number
-            for number, created_ms, payload, *fields in rows
-            if self._search.matches(number, created_ms, fields, payload)
+            row.id
+            for row in rows
+            if self._search.matches(
+                row.id,
+                row.created_ms,
+                [row.name, row.custom_id, row.idempotency_key, row.error],
+                row.payload,
+            )
         }

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.queues import QueueRecord, SlotWait
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 
@@ -19,7 +20,7 @@ def add_to(cache: Cache, db: Database, records: list[QueueRecord]) -> list[Queue
     if not cache.run_slot_watches:  # If this is empty, no run is waiting for a concurrency slot.
         return records
     longest: dict[str, SlotWait] = {}
-    rows = db.run("oldest_slot_waiters", _MAX_CHECKED_RUNS)
+    rows = sql.oldest_slot_waiters(db, _MAX_CHECKED_RUNS)
     for since_ms, number, created_ms, queue_id in sorted(rows):
         queue = cache.queue_names[queue_id]
         if queue not in longest:

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.messages.flows import FlowTree
 from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import approval_rows
 
@@ -23,7 +24,7 @@ def add_to(db: Database, tree: FlowTree, now_ms: int) -> FlowTree:
     )
     counts = defaultdict[int, Counter[int]](Counter)
     if loops := [number for number, kind in kinds.items() if kind is StepKind.FOR_EACH]:
-        for loop, state, run_at in db.run_each("item_states", loops):
+        for loop, state, run_at in sql.item_states(db, loops):
             counts[loop][int(view.effective_state(State(state), run_at, now_ms))] += 1
 
     def describe(node: FlowTree) -> FlowTree:

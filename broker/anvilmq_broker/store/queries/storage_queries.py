@@ -8,6 +8,7 @@ import msgspec
 
 from anvilmq_broker.domain.leadership import LostWrites
 from anvilmq_broker.domain.messages.storage import GetStorageInfo, StorageInfo
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import old_failure_rows
@@ -19,7 +20,7 @@ def count_rows(cache: Cache, db: Database, query: GetStorageInfo, now_ms: int) -
     """Count the jobs, the events and one page of the receipts. A stored total would slow down every
     keyed add.
     """
-    lost = msgspec.json.decode(db.scalar("get_lost_writes") or "{}", type=LostWrites)
+    lost = msgspec.json.decode(sql.get_lost_writes(db) or "{}", type=LostWrites)
     deleted = old_failure_rows.load_deleted(db).as_of(now_ms)
     info = StorageInfo(
         lost_writes_at_ms=lost.at_ms,
@@ -32,14 +33,18 @@ def count_rows(cache: Cache, db: Database, query: GetStorageInfo, now_ms: int) -
     )
     if query.skip_counts:
         return info
-    following = db.run("skip_receipts", *query.first_receipt, RECEIPTS_PER_QUERY)
-    oldest_event = db.scalar("oldest_event_number")
+    following = sql.skip_receipts(db, *query.first_receipt, RECEIPTS_PER_QUERY)
+    oldest_event = sql.oldest_event_number(db)
+    next_event = sql.highest_event(db)
+    event_count = 0
+    if oldest_event is not None and next_event is not None:
+        event_count = next_event - oldest_event
     return msgspec.structs.replace(
         info,
         job_count=sum(cache.job_counts().values()),
         receipt_count=RECEIPTS_PER_QUERY
         if following
-        else db.scalar("count_receipts_from", *query.first_receipt),
-        event_count=0 if oldest_event is None else db.scalar("highest_event") - oldest_event,
+        else sql.count_receipts_from(db, *query.first_receipt),
+        event_count=event_count,
         next_receipt=following[0] if following else None,
     )

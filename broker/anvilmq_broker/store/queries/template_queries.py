@@ -16,6 +16,7 @@ from anvilmq_broker.domain.messages.templates import (
     TemplatePage,
     TemplateRecord,
 )
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import name_scans
 from anvilmq_broker.store.rows import (
@@ -50,7 +51,7 @@ def get_template(db: Database, query: GetTemplate) -> TemplateFound | Rejection:
 def list_templates(db: Database, query: ListTemplates) -> TemplatePage:
     page: list[TemplateRecord] = []
     size, scanned_bytes, last = 0, 0, query.after
-    rows = name_scans.scan(db, "list_templates", query.after, query.name_prefix, _ROWS)
+    rows = name_scans.scan(db, sql.list_templates, query.after, query.name_prefix, _ROWS)
     for scanned, (name, spec_bytes) in enumerate(rows):
         if scanned == filters.MAX_SCANNED_ROWS or scanned_bytes >= MAX_SCANNED_BYTES:
             return TemplatePage(page, last)

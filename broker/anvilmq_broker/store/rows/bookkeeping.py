@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 
 MAX_COMMITS: Final = 256
@@ -67,7 +68,7 @@ _decode: Final = msgspec.msgpack.Decoder(JournalEntry).decode
 
 def load(db: Database) -> JournalEntry | None:
     """Return the stored entries that have not been folded, if there are any."""
-    merged, rows = JournalEntry(), db.run("unfolded_bookkeeping")
+    merged, rows = JournalEntry(), sql.unfolded_bookkeeping(db)
     for (encoded,) in rows:
         merged.update(_decode(encoded))
     return merged if rows else None
@@ -75,9 +76,9 @@ def load(db: Database) -> JournalEntry | None:
 
 def fold(db: Database, entry: JournalEntry) -> None:
     """Write an entry's values to their own tables."""
-    db.run("set_counters", entry.now_ms, entry.next_number, entry.next_front, entry.next_event)
+    sql.set_counters(db, entry.now_ms, entry.next_number, entry.next_front, entry.next_event)
     if entry.counts:
-        db.run_pairs("set_counts", entry.counts)
+        sql.set_counts(db, entry.counts)
     put_producers(db, entry.producers)
 
 
@@ -87,4 +88,4 @@ def put_producers(db: Database, responses: dict[str, Response]) -> None:
             (name, response.seq, response.answer, response.used_at_ms)
             for name, response in responses.items()
         ]
-        db.run_rows("put_producers", rows)
+        sql.put_producers(db, rows)

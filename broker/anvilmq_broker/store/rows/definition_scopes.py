@@ -14,6 +14,7 @@ from anvilmq_broker.domain.messages.schedulers import UpsertScheduler
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import DefinitionType
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import template_rows
 
@@ -39,7 +40,7 @@ def check_definition(
 
 def check_scheduler(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
     """Return a rejection if the scheduler exists and uses an unauthorized queue."""
-    if allowed is None or not (rows := db.run("get_scheduler_scope", name)):
+    if allowed is None or not (rows := sql.get_scheduler_scope(db, name)):
         return None
     ((queue, template, recorded, author),) = rows
     if queue:
@@ -75,11 +76,11 @@ def check_template_users(db: Database, name: str, allowed: list[str] | None) -> 
     queues = {queue for outer in outer_templates for queue in outer.spec.queues}
     if stored is None:
         # Unfinished runs that refer to this name would use the new template.
-        run_rows = db.run("queues_of_template_runs", name, _MAX_CHECKED_RUNS)
+        run_rows = sql.queues_of_template_runs(db, name, _MAX_CHECKED_RUNS)
         queues.update(queue for (queue,) in run_rows)
     for template_name in (name, *(outer.name for outer in outer_templates)):
         # Each row is a scheduler. If it has no recorded queues, it could use any queue.
-        for _, recorded_queues in db.run("scopes_of_template_users", template_name):
+        for _, recorded_queues in sql.scopes_of_template_users(db, template_name):
             queues.update(recorded_queues.split() or [_EVERY_QUEUE])
     return queue_scope.check_queues(sorted(queues), allowed)
 
@@ -104,7 +105,7 @@ class RunInputs:
         names = sorted(
             {scheduler.spec.flow.template for scheduler in schedulers if scheduler.spec.flow}
         )
-        rows = db.run_each("get_small_templates", names, _MAX_PREFETCHED_BYTES) if names else []
+        rows = sql.get_small_templates(db, names, _MAX_PREFETCHED_BYTES) if names else []
         self._templates: dict[str, Template | None] = {
             template.name: template for template in map(template_rows.to_template, rows)
         }
@@ -116,9 +117,7 @@ class RunInputs:
 
     def author_scope(self, scheduler: str) -> list[str]:
         """Return the queue patterns of the token that last stored the scheduler."""
-        self._scopes = self._scopes or dict(
-            self._db.run_each("get_author_scopes", self._schedulers)
-        )
+        self._scopes = self._scopes or dict(sql.get_author_scopes(self._db, self._schedulers))
         return self._scopes[scheduler].split()
 
 
@@ -126,7 +125,7 @@ def record_author(db: Database, command: UpsertScheduler) -> None:
     """Record the caller's authorized queue patterns on a scheduler that it has just stored."""
     queues = template_queues(db, command.spec.flow.template) if command.spec.flow else []
     patterns = _EVERY_QUEUE if command.allowed is None else " ".join(command.allowed)
-    db.run("set_scheduler_scope", command.name, patterns, " ".join(queues))
+    sql.set_scheduler_scope(db, command.name, patterns, " ".join(queues))
 
 
 def record_template(db: Database, name: str) -> None:
@@ -135,11 +134,11 @@ def record_template(db: Database, name: str) -> None:
     """
     queues = template_queues(db, name)
     text = " ".join(queues)
-    users = db.run("scopes_of_template_users", name)
+    users = sql.scopes_of_template_users(db, name)
     outdated_scopes = {scope for scope, recorded in users if recorded != text}
     for patterns in sorted(outdated_scopes):
         if queue_scope.check_queues(queues, patterns.split()) is None:
-            db.run("set_template_queues", name, patterns, text)
+            sql.set_template_queues(db, name, patterns, text)
 
 
 def template_queues(db: Database, name: str) -> list[str]:

@@ -12,6 +12,7 @@ from anvilmq_broker.domain.schedules import inputs
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.schedules.timeline import Timeline
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows, tick_inputs, tick_rows
 from anvilmq_broker.store.rows.histories import History
@@ -26,7 +27,7 @@ _MAX_EXAMINED: Final = 5_000
 
 def dependents(db: Database, name: str, allowed: list[str] | None) -> list[str]:
     """Return the first schedulers that run after this one, if the caller may access them."""
-    names = [dependent for (dependent,) in db.run("list_dependents", f" {name} ", MAX_DEPENDENTS)]
+    names = [dependent for (dependent,) in sql.list_dependents(db, f" {name} ", MAX_DEPENDENTS)]
     return [one for one in names if definition_scopes.check_scheduler(db, one, allowed) is None]
 
 

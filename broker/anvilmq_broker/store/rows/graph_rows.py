@@ -14,7 +14,8 @@ from anvilmq_broker.domain.flows.step_rules import Outcome
 from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store import sql
+from anvilmq_broker.store.db.protocol import Database
 
 BYTES_PER_UNIT: Final = 8 << 10
 ROWS_PER_UNIT: Final = 20
@@ -31,14 +32,15 @@ decode_info: Final = msgspec.msgpack.Decoder(StepInfo).decode
 
 def to_rows(
     nodes: Sequence[NewNode], first: int, flow: int, owner: int
-) -> tuple[list[Row], list[Row]]:
+) -> tuple[list[sql.InsertGraphStepsInput], list[tuple[int, int]]]:
     """Return the `graph_steps` and `graph_dependencies` rows of compiled nodes that are numbered
     from `first`.
 
     `owner` is the node whose steps the top-level nodes are, or 0 if they are not steps.
     """
     numbers = {(node.parent, node.key): number for number, node in enumerate(nodes, first)}
-    steps, dependencies = list[Row](), list[Row]()
+    steps: list[sql.InsertGraphStepsInput] = []
+    dependencies: list[tuple[int, int]] = []
     for number, node in enumerate(nodes, first):
         if (step := node.step) is None:
             continue
@@ -49,17 +51,18 @@ def to_rows(
         )
         weight = 1 + len(definition) // BYTES_PER_UNIT + len(step.depends_on) // ROWS_PER_UNIT
         graph_id = first + node.parent if node.parent >= 0 else owner
-        position = (graph_id, node.key) if graph_id else (number, "")
+
         steps.append(
-            (
-                number,
-                flow,
-                *position,
-                int(step.optional),
-                int(step.cleanup),
-                weight,
-                info,
-                definition,
+            sql.InsertGraphStepsInput(
+                job_id=number,
+                flow_id=flow,
+                graph_id=graph_id or number,
+                name=node.key if graph_id else "",
+                optional=int(step.optional),
+                cleanup=int(step.cleanup),
+                weight=weight,
+                info=info,
+                definition=definition,
             )
         )
         dependencies += [(number, numbers[node.parent, name]) for name in step.depends_on]
@@ -73,10 +76,7 @@ def encode(node: NewNode) -> tuple[bytes, bytes]:
 
 def definitions(db: Database, numbers: Sequence[int]) -> dict[int, NewNode]:
     """Return the compiled nodes of these steps."""
-    return {
-        number: _decode_definition(blob)
-        for number, blob in db.run_each("graph_definitions", numbers)
-    }
+    return {number: _decode_definition(blob) for number, blob in sql.graph_definitions(db, numbers)}
 
 
 def make_failure_fatal(db: Database, number: int) -> None:
@@ -85,17 +85,17 @@ def make_failure_fatal(db: Database, number: int) -> None:
     This rewrites the stored definitions of the node and of the steps that contain it, so that none
     is optional or tolerates failed items.
     """
-    enclosing = [step_number for _, step_number, *_ in db.run_each("failure_paths", [number])]
+    enclosing = [step_number for _, step_number, *_ in sql.failure_paths(db, [number])]
     for step_number, definition in definitions(db, [number, *enclosing]).items():
         required = replace(graph.step_of(definition), optional=False, max_failures=None)
-        db.run("require_graph_step", step_number, *encode(replace(definition, step=required)))
+        sql.require_graph_step(db, step_number, *encode(replace(definition, step=required)))
 
 
 def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:
     """Return the name and summary of each node of a graph in listing order, even removed steps."""
     return {
         number: (name, decode_info(blob))
-        for number, name, blob, _ in sorted(db.run("graph_infos", root))
+        for number, name, blob, _ in sorted(sql.graph_infos(db, root))
     }
 
 
@@ -103,17 +103,26 @@ def items(db: Database, loops: Sequence[int]) -> dict[int, list[msgspec.Raw]]:
     """Return the items of these loops. A loop has none until it starts, or if an earlier release
     started it.
     """
-    payloads = db.run_each("get_payloads", loops)
+    payloads = sql.get_payloads(db, loops)
     return {number: _decode_items(data) if data[:1] == b"[" else [] for number, data in payloads}
 
 
-def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
+def outcomes(rows: Iterable[sql.OutcomeRow]) -> dict[int, list[Outcome]]:
     """Group the rows of an `*_outcomes` statement by their node, in listing order."""
     grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
-    by_number = sorted(rows, key=lambda row: row[1])
-    for owner, number, name, optional, state, reason, size, cleanup, decision, *_ in by_number:
-        was_rejected = decision is not None and not decode_decision(decision).approved
-        grouped[owner].append(
-            Outcome(number, name, bool(optional), state, reason, size, bool(cleanup), was_rejected)
+    by_number = sorted(rows, key=lambda row: row.job_id)
+    for row in by_number:
+        was_rejected = row.decision is not None and not decode_decision(row.decision).approved
+        grouped[row.owner_id].append(
+            Outcome(
+                row.job_id,
+                row.name,
+                bool(row.optional),
+                row.state,
+                row.finish_reason,
+                row.result_bytes,
+                bool(row.cleanup),
+                was_rejected,
+            )
         )
     return grouped

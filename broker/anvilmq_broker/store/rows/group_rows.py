@@ -9,10 +9,9 @@ import msgspec
 
 from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.groups import Group, Member
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 
-_FIRST_STORED: Final = 9
-"""Index of the first column of `get_groups` that comes from the `groups` table."""
 _decode_starts: Final = msgspec.msgpack.Decoder(list[tuple[int, int]]).decode
 
 
@@ -22,12 +21,34 @@ def load(
     """Load groups together. A group that has no row gets default values."""
     groups = []
     with_suspended = {}
-    for *fields, rate_at, packed_starts in db.run_each("get_groups", group_ids, queue_id):
-        has_row = fields[_FIRST_STORED] is not None
-        group = Group(settings, *(fields if has_row else fields[:_FIRST_STORED]))
-        if packed_starts:
-            ages = _decode_starts(packed_starts)
-            group.recent_starts = tuple((rate_at - age_ms, jobs) for age_ms, jobs in ages)
+    for row in sql.get_groups(db, group_ids, queue_id):
+        group = Group(
+            settings,
+            row.group_id,
+            row.active,
+            row.suspended,
+            row.head,
+            row.head_run_at,
+            row.head_order_key,
+            row.queued,
+            row.queued_at,
+            row.queued_seq,
+            row.members or 0,
+            row.state or 0,
+            row.served_at or 0,
+            row.served_seq or 0,
+            row.paused_at,
+            row.halted_at,
+            row.limited_until,
+            row.concurrency,
+            row.rate_max,
+            row.rate_window_ms,
+            row.first_failed_at,
+        )
+        if row.recent_starts:
+            assert row.rate_at is not None
+            ages = _decode_starts(row.recent_starts)
+            group.recent_starts = tuple((row.rate_at - age_ms, jobs) for age_ms, jobs in ages)
         if group.suspended:
             with_suspended[group.group_id] = group
         groups.append(group)
@@ -42,9 +63,9 @@ def _load_resuming(db: Database, queue_id: int, groups: Mapping[str, Group]) -> 
     concurrent = [group_id for group_id, group in groups.items() if group.concurrency > 1]
     rows = []
     if serial:
-        rows += db.run_each("first_ordered_suspended_jobs", serial, queue_id)
+        rows += sql.first_ordered_suspended_jobs(db, serial, queue_id)
     if concurrent:
-        rows += db.run_each("first_due_suspended_jobs", concurrent, queue_id)
+        rows += sql.first_due_suspended_jobs(db, concurrent, queue_id)
     for group_id, number, run_at, order_key in rows:
         group = groups[group_id]
         group.resuming = Member(number, group.due_at(run_at, order_key))
@@ -62,7 +83,7 @@ def pack_starts(starts: Sequence[tuple[int, int]]) -> tuple[int, bytes]:
 def scan(db: Database, queue_id: int, first: str, page: int) -> Iterator[tuple[str, int]]:
     """Yield the ID and stored state of a queue's groups in order, starting at `first`."""
     while True:
-        rows = db.run("groups_from", queue_id, first, page + 1)
+        rows = sql.groups_from(db, queue_id, first, page + 1)
         yield from rows[:page]
         if len(rows) <= page:
             return

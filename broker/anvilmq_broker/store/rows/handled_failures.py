@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from anvilmq_broker.domain.messages.checkpoints import Status
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import checkpoint_rows
 
 
 def find(db: Database, numbers: Sequence[int]) -> set[int]:
     """Return those of the unsuccessful jobs without which their workflows have continued."""
-    paths = db.run_each("failure_paths", numbers) if numbers else []
+    paths = sql.failure_paths(db, numbers) if numbers else []
     caught = caught_calls(db, sorted({caller for _, _, caller, _ in paths if caller}))
     return {number for number, node, _, has_gone_on in paths if has_gone_on or node in caught}
 

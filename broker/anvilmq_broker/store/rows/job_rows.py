@@ -1,5 +1,18 @@
-"""Converts between job rows and domain values. Field order must match `job_columns` and the
-statements in `sql/`.
+"""Converts between job rows and domain values.
+
+A job must read back as it was written, although three functions convert its row. None of them
+depends on a second list of columns that must be kept in the same order:
+
+- `to_columns` (a new job) and `to_job` (a loaded one) follow the one table in `job_columns`, which
+  pairs each column with its field. `JOB_COLUMNS` in SQL is built from that table too, so the
+  positions that `to_job` derives from it are the positions in the row.
+- `changed_row` (a saved job) names each value. Its class is generated from `save_jobs`, so mypy
+  reports a missing, extra or mistyped one, and their order does not matter.
+
+Unset values take no space. A new job omits each column whose field has its default, a saved job
+writes NULL for an optional field that is 0 or empty, and `to_job` reads NULL as the field's
+default. This loses nothing as long as the column and the field have equivalent defaults. Most
+booleans share the `traits` column, which `job_flags` packs and `to_job` unpacks.
 """
 
 from __future__ import annotations
@@ -7,9 +20,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, Final, get_args
+from typing import Final, get_args
 
 import msgspec
+from msgspec.structs import astuple
 
 from anvilmq_broker.domain import backoff
 from anvilmq_broker.domain.jobs import lifecycle, policies
@@ -20,7 +34,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, Policy
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import job_columns, schema
+from anvilmq_broker.store import job_columns, schema, sql
 from anvilmq_broker.store.db.protocol import Row, Scalar
 from anvilmq_broker.store.job_columns import Column
 
@@ -36,6 +50,7 @@ def _span(columns: Sequence[Column]) -> slice:
     return slice(start, start + len(columns))
 
 
+_STATES: Final = {state.value: state for state in State}
 _FIELD_INFO: Final = {field.name: field for field in msgspec.structs.fields(Job)}
 _JOB_FIELDS: Final = [column.field for column in job_columns.OF_JOB]
 _get_fields: Final = attrgetter(*_JOB_FIELDS)
@@ -134,7 +149,7 @@ def to_columns(job: Job, queue_id: int, flags: int) -> dict[str, Scalar]:
         columns |= _policy_columns(job.policy)
     for field, _, names, _ in _PARTS:
         if (part := getattr(job, field)) is not None:
-            columns.update(zip(names, msgspec.structs.astuple(part), strict=True))
+            columns.update(zip(names, astuple(part), strict=True))
     for column in job_columns.AS_JSON:
         if (part := getattr(job, column.field)) is not None:
             columns[column.name] = msgspec.json.encode(part).decode()
@@ -152,39 +167,48 @@ def _policy_columns(policy: Policy) -> dict[str, Scalar]:
     }
 
 
-def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
+def to_job(row: sql.JobRow, queue_name: Callable[[int], str]) -> Job:
     """Build a Job from a database row with the columns in JOB_COLUMNS."""
+    values = astuple(row)
     fields = {
-        field: value for field, value in zip(_JOB_FIELDS, row, strict=False) if value is not None
+        field: value for field, value in zip(_JOB_FIELDS, values, strict=False) if value is not None
     }
     for field, part_type, _, span in _PARTS:
-        if row[span.start] is not None:
-            fields[field] = part_type(*row[span])
+        if values[span.start] is not None:
+            fields[field] = part_type(*values[span])
     for field, decode, index in _JSON_PARTS:
-        if row[index] is not None:
-            fields[field] = decode(row[index])
-    queue_id, flags, packed_backoff, key = row[-4:]
-    fields["state"], fields["cancel_requested"] = (
-        State(fields["state"]),
-        bool(fields["cancel_requested"]),
-    )
-    return Job(
-        queue=queue_name(queue_id),
-        policy=_to_policy(row[_POLICY_SPAN], packed_backoff, flags),
-        key=key or "",
-        singleton=bool(flags & schema.SINGLETON),
-        absolute_start=flags & (schema.DATED | schema.RELATIVE_DELAY) == schema.DATED,
-        absolute_expiry=flags & (schema.DATED | schema.RELATIVE_EXPIRY) == schema.DATED,
-        successor=bool(flags & schema.SUCCESSOR),
-        durable=bool(flags & schema.DURABLE),
-        called=bool(flags & schema.CALLED),
-        on_hold=bool(flags & schema.ON_HOLD),
-        compensates=bool(flags & schema.COMPENSATES),
-        compensating=bool(flags & schema.COMPENSATING),
-        timed_out=bool(flags & schema.TIMED_OUT),
-        graph_flags=flags >> schema.GRAPH_SHIFT,
-        **fields,
-    )
+        if values[index] is not None:
+            fields[field] = decode(values[index])
+    flags = row.traits
+    if flags:
+        fields |= _flag_fields(flags)
+    fields["state"] = _STATES[row.state]
+    fields["cancel_requested"] = bool(row.cancel_requested)
+    fields["queue"] = queue_name(row.queue_id)
+    fields["policy"] = _to_policy(values[_POLICY_SPAN], row.backoff, flags)
+    fields["key"] = row.idempotency_key or ""
+    return Job(**fields)
+
+
+@lru_cache(maxsize=256)
+def _flag_fields(flags: int) -> dict[str, int]:
+    """Unpack the result of `job_flags`. Unset fields are left out, because Job is built faster
+    from fewer arguments.
+    """
+    fields = {
+        "singleton": bool(flags & schema.SINGLETON),
+        "absolute_start": flags & (schema.DATED | schema.RELATIVE_DELAY) == schema.DATED,
+        "absolute_expiry": flags & (schema.DATED | schema.RELATIVE_EXPIRY) == schema.DATED,
+        "successor": bool(flags & schema.SUCCESSOR),
+        "durable": bool(flags & schema.DURABLE),
+        "called": bool(flags & schema.CALLED),
+        "on_hold": bool(flags & schema.ON_HOLD),
+        "compensates": bool(flags & schema.COMPENSATES),
+        "compensating": bool(flags & schema.COMPENSATING),
+        "timed_out": bool(flags & schema.TIMED_OUT),
+        "graph_flags": flags >> schema.GRAPH_SHIFT,
+    }
+    return {field: value for field, value in fields.items() if value}
 
 
 @lru_cache(maxsize=256)
@@ -202,182 +226,177 @@ def _to_policy(values: Row, packed_backoff: bytes | None, flags: int) -> Policy:
     )
 
 
-def _gate(job: Job) -> str | None:
-    return None if job.gate is None else msgspec.json.encode(job.gate).decode()
-
-
 _COUNT: Final = (1 << 32) - 1
 
 
-def to_nodes(rows: list[Row]) -> dict[int, Node]:
+def to_nodes(rows: list[sql.NodeRow]) -> dict[int, Node]:
     """Build flow nodes, keyed by job number, from the `nodes_of` query. A node has one row for each
     of its parents.
     """
     nodes: dict[int, Node] = {}
-    for number, flow, flow_created, key, policy, parent, parent_created, children in rows:
-        earlier = nodes[number].parents if number in nodes else []
-        parents = earlier if parent is None else [*earlier, JobRef(parent, parent_created)]
-        nodes[number] = Node(
-            JobRef(flow, flow_created),
-            key or "",
+    for row in rows:
+        earlier = nodes[row.id].parents if row.id in nodes else []
+        parents = (
+            earlier
+            if row.parent_id is None
+            else [*earlier, JobRef(row.parent_id, row.parent_created_ms or 0)]
+        )
+        nodes[row.id] = Node(
+            JobRef(row.flow_id, row.flow_created_ms),
+            row.key or "",
             parents,
-            policy or 0,
-            children & _COUNT,
-            children >> 32,
+            row.policy or 0,
+            row.packed_child_counts & _COUNT,
+            row.packed_child_counts >> 32,
         )
     return nodes
 
 
-def changed_row(before: Job, after: Job) -> tuple[Scalar, ...]:
+def changed_row(before: Job, after: Job) -> sql.SaveJobsInput:
     """Build a row for `save_jobs`."""
-    return (
-        after.number,
-        int(before.state),
-        before.token,
-        int(after.state),
-        after.run_at_ms,
-        None if after.group_id else after.ready_at_ms,
-        None if after.group_id else after.ready_seq,
-        after.attempt,
-        after.starts,
-        after.stalled,
-        after.token,
-        after.worker_id or None,
-        after.claim_id or None,
-        after.started_at_ms or None,
-        after.timeout_at_ms or None,
-        after.finished_at_ms or None,
-        int(after.finish_reason) or None,
-        after.finish_message or None,
-        int(after.cancel_requested),
-        after.last_token or None,
-        int(after.last_outcome) or None,
-        int(after.last_state) or None,
-        lifecycle.prune_at_ms(after) if after.terminal else None,
-        after.expires_at_ms or None,
-        *(
-            (after.caused_by.number, after.caused_by.created_ms)
-            if after.caused_by
-            else (None, None)
-        ),
-        job_flags(after),
-        *((after.flow.number, after.flow.created_ms) if after.flow else (None, None)),
-        after.level,
-        after.pending,
-        _gate(after),
-        after.past_starts,
-        after.excused_starts,
+    return sql.SaveJobsInput(
+        id=after.number,
+        was_state=int(before.state),
+        was_token=before.token,
+        state=int(after.state),
+        run_at=after.run_at_ms,
+        ready_at=None if after.group_id else after.ready_at_ms,
+        ready_seq=None if after.group_id else after.ready_seq,
+        attempt=after.attempt,
+        starts=after.starts,
+        stalled=after.stalled,
+        token=after.token,
+        worker_id=after.worker_id or None,
+        claim_id=after.claim_id or None,
+        started_at=after.started_at_ms or None,
+        timeout_at=after.timeout_at_ms or None,
+        finished_at=after.finished_at_ms or None,
+        finish_reason=int(after.finish_reason) or None,
+        finish_message=after.finish_message or None,
+        cancel_requested=int(after.cancel_requested),
+        last_token=after.last_token or None,
+        last_outcome=int(after.last_outcome) or None,
+        last_answer=int(after.last_state) or None,
+        prune_at=lifecycle.prune_at_ms(after) if after.terminal else None,
+        expires_at=after.expires_at_ms or None,
+        caused_by=after.caused_by.number if after.caused_by else None,
+        caused_by_created_ms=after.caused_by.created_ms if after.caused_by else None,
+        traits=job_flags(after),
+        flow_id=after.flow.number if after.flow else None,
+        flow_created_ms=after.flow.created_ms if after.flow else None,
+        level=after.level,
+        pending=after.pending,
+        gate=None if after.gate is None else msgspec.json.encode(after.gate).decode(),
+        past_starts=after.past_starts,
+        excused_starts=after.excused_starts,
     )
 
 
-def attempt_row(number: int, end: AttemptEnd) -> tuple[Scalar, ...]:
+def attempt_row(number: int, end: AttemptEnd) -> sql.InsertAttemptsInput:
     """Build a row for `insert_attempts`."""
     record, error = end.record, end.record.error or ErrorInfo()
-    return (
-        number,
-        record.start,
-        record.number,
-        record.worker_id,
-        record.started_at_ms,
-        record.ended_at_ms,
-        int(record.outcome),
-        end.token,
-        int(end.settle_outcome),
-        int(end.settled_state),
-        int(record.handler_returned) or None,
-        error.type or None,
-        error.message or None,
-        error.stack or None,
-        error.details_json or None,
+    return sql.InsertAttemptsInput(
+        job_id=number,
+        start=record.start,
+        number=record.number,
+        worker_id=record.worker_id,
+        started_at=record.started_at_ms,
+        ended_at=record.ended_at_ms,
+        outcome=int(record.outcome),
+        token=end.token,
+        settle_outcome=int(end.settle_outcome),
+        answer=int(end.settled_state),
+        handler_returned=int(record.handler_returned) or None,
+        error_type=error.type or None,
+        error_message=error.message or None,
+        error_stack=error.stack or None,
+        error_details=error.details_json or None,
     )
 
 
-def to_attempt(row: Sequence[Any]) -> AttemptRecord:
-    """Build an AttemptRecord from a row of the `list_attempts` query, without its job ID."""
-    number, start, worker_id, started_at, ended_at, outcome, returned, *error_fields = row
+def to_attempt(row: sql.AttemptRow) -> AttemptRecord:
+    """Build an AttemptRecord from a row of `attempts`."""
     return AttemptRecord(
-        number,
-        start,
-        worker_id,
-        started_at,
-        ended_at,
-        outcome,
-        to_error(error_fields),
-        bool(returned),
+        number=row.number,
+        start=row.start,
+        worker_id=row.worker_id,
+        started_at_ms=row.started_at,
+        ended_at_ms=row.ended_at,
+        outcome=row.outcome,
+        error=to_error(row),
+        handler_returned=bool(row.handler_returned),
     )
 
 
-def to_error(columns: Sequence[str | None]) -> ErrorInfo | None:
-    """Build an attempt's error from its type, message, stack and details columns."""
-    return ErrorInfo(*(text or "" for text in columns)) if any(columns) else None
+def to_error(row: sql.AttemptRow | sql.ChildRow) -> ErrorInfo | None:
+    """Build an attempt's error, or return None if it has none."""
+    if not (row.error_type or row.error_message or row.error_stack or row.error_details):
+        return None
+    return ErrorInfo(
+        type=row.error_type or "",
+        message=row.error_message or "",
+        stack=row.error_stack or "",
+        details_json=row.error_details or "",
+    )
 
 
-def to_receipt(
-    row: Sequence[Any], queue: str, name: str, key: str, content_hash: str = ""
-) -> receipt.Receipt:
-    """Build a Receipt from a row of the `get_receipt` query."""
-    singleton, number, job_created_ms, digest, created_ms, expires_at = row
+def to_ref(number: int | None, created_ms: int | None) -> JobRef | None:
+    """Build a reference to a job from two columns that are NULL together."""
+    if number is None or created_ms is None:
+        return None
+    return JobRef(number, created_ms)
+
+
+def to_receipt(row: sql.ReceiptRow, queue: str, content_hash: str = "") -> receipt.Receipt:
+    """Build a Receipt from a row of `receipts`."""
     return receipt.Receipt(
         queue,
-        name,
-        key,
-        bool(singleton),
-        number,
-        job_created_ms,
-        digest,
-        created_ms,
-        expires_at or 0,
+        row.name,
+        row.key,
+        bool(row.singleton),
+        row.job_id,
+        row.job_created_ms,
+        row.digest,
+        row.created_ms,
+        row.expires_at or 0,
         content_hash,
     )
 
 
-class DeliveryRow(msgspec.Struct, gc=False):
-    """The columns needed to deliver a job to a worker. `data` is None until a large payload has
-    been fetched.
-    """
+def has_expired(row: sql.DeliveryRow, now_ms: int) -> bool:
+    """Return whether a queued job may no longer start."""
+    return lifecycle.has_expired(row.starts, row.expires_at or 0, now_ms)
 
-    number: int
-    created_ms: int
-    name: str
-    state: int
-    attempt: int
-    max_attempts: int
-    lease_ms: int
-    attempt_timeout_ms: int
-    starts: int
-    stalled: int
-    content_type: str | None
-    headers: bytes | None
-    labels: bytes | None
-    key: str | None
-    progress: str | None
-    run_at: int
-    scheduler: str | None
-    tick_ms: int | None
-    tick_date: str | None
-    previous_tick_ms: int | None
-    previous_tick_date: str | None
-    flags: int
-    priority: int
-    group_id: str | None
-    order_key: int | None
-    custom_id: str | None
-    expires_at: int | None
-    given_up_by: str | None
-    """The worker that last ran the job, if it failed the job or handed it back."""
-    size: int
-    data: bytes | None
 
-    def has_expired(self, now_ms: int) -> bool:
-        return lifecycle.has_expired(self.starts, self.expires_at or 0, now_ms)
-
-    def to_delivery(self, token: str, queue: str, node: Node | None) -> Delivery:
-        assert self.data is not None
-        return Delivery(
-            self.number, self.created_ms, token, queue, self.name, self.data, self.content_type or "", self.attempt,
-            self.max_attempts, self.lease_ms, self.attempt_timeout_ms, unpack_strings(self.headers), unpack_strings(self.labels),
-            self.priority, self.key or "", self.starts, self.stalled, self.progress or "",
-            group_id=self.group_id or "", order_key=self.order_key or 0,
-            scheduler=self.scheduler or "", tick_at_ms=self.tick_ms or 0, node=node, custom_id=self.custom_id or "",
-            tick_date=self.tick_date, previous_tick_ms=self.previous_tick_ms, previous_tick_date=self.previous_tick_date,
-        )  # fmt: skip
+def to_delivery(row: sql.DeliveryRow, token: str, queue: str, node: Node | None) -> Delivery:
+    """Build what a worker receives. A large payload must have been fetched into `row.data`."""
+    assert row.data is not None
+    return Delivery(
+        row.number,
+        row.created_ms,
+        token,
+        queue,
+        row.name,
+        row.data,
+        row.content_type or "",
+        row.attempt,
+        row.max_attempts,
+        row.lease_ms,
+        row.attempt_timeout_ms,
+        unpack_strings(row.headers),
+        unpack_strings(row.labels),
+        row.priority,
+        row.idempotency_key or "",
+        row.starts,
+        row.stalled,
+        row.progress or "",
+        group_id=row.group_id or "",
+        order_key=row.order_key or 0,
+        scheduler=row.scheduler or "",
+        tick_at_ms=row.tick_ms or 0,
+        node=node,
+        custom_id=row.custom_id or "",
+        tick_date=row.tick_date,
+        previous_tick_ms=row.previous_tick_ms,
+        previous_tick_date=row.previous_tick_date,
+    )

@@ -7,30 +7,11 @@ an old failure. Retention would otherwise have removed it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
 
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
-
-
-class Retained(NamedTuple):
-    """The reasons for which a finished job is stored.
-
-    Attributes:
-        is_kept: Whether a pruning pass would have deleted the job, but for `kept_jobs`.
-        needing_parent: The parent that the job must outlast (rule 1.12), if there is one.
-    """
-
-    number: int
-    queue_id: int
-    state: int
-    finished_at: int
-    prune_at: int | None
-    is_pinned: int
-    is_kept: int
-    halts_group: int
-    needing_parent: int | None
 
 
 def can_lapse(flow: JobRef | int | None, state: int) -> bool:
@@ -39,7 +20,9 @@ def can_lapse(flow: JobRef | int | None, state: int) -> bool:
 
 
 def among(
-    db: Database, numbers: Iterable[int], has_expired: Callable[[Retained], bool] | None = None
+    db: Database,
+    numbers: Iterable[int],
+    has_expired: Callable[[sql.RetainedJobRow], bool] | None = None,
 ) -> set[int]:
     """Return those of these jobs that have lapsed.
 
@@ -50,8 +33,7 @@ def among(
     if not wanted:
         return set()
     expired = []
-    for row in db.run_each("retained_jobs", wanted):
-        job = Retained(*row)
+    for job in sql.retained_jobs(db, wanted):
         is_expired = job.is_pinned or (has_expired is not None and has_expired(job))
         if is_expired and not job.halts_group:
             expired.append(job)
@@ -65,5 +47,5 @@ def among(
     lapsed_parents = among(db, parents.values(), has_expired)
     needed = {child for child, parent in parents.items() if parent not in lapsed_parents}
     candidates = sorted(job.number for job in expired)
-    in_slots = {number for (number,) in db.run_each("parents_in_slots", candidates)}
+    in_slots = {number for (number,) in sql.parents_in_slots(db, candidates)}
     return set(candidates) - needed - in_slots

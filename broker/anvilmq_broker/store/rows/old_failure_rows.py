@@ -8,6 +8,7 @@ from typing import Protocol
 import msgspec
 
 from anvilmq_broker.domain.queues.retention import DeletedFailures
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 
 
@@ -24,22 +25,22 @@ def among(db: Database, totals: Totals, numbers: Iterable[int]) -> set[int]:
     wanted = sorted(set(numbers))
     if not wanted:
         return set()
-    return {number for (number,) in db.run_each("old_failures_among", wanted)}
+    return {number for (number,) in sql.old_failures_among(db, wanted)}
 
 
 def forget(db: Database, staged: Totals, numbers: list[int]) -> None:
     """Take jobs off the list. Call this whenever a failed job is retried or deleted."""
     if numbers and staged.old_failure_bytes:
-        sizes = db.run_each("delete_old_failures", numbers)
+        sizes = sql.delete_old_failures(db, numbers)
         staged.old_failure_bytes -= sum(size for (size,) in sizes)
 
 
 def load_deleted(db: Database) -> DeletedFailures:
-    stored = db.scalar("get_deleted_failures") or "{}"
+    stored = sql.get_deleted_failures(db) or "{}"
     return msgspec.json.decode(stored, type=DeletedFailures)
 
 
 def count_deleted(db: Database, count: int, queues: Iterable[str], now_ms: int) -> None:
     """Add to the number of old failures that were deleted for space."""
     record = load_deleted(db).plus(count, queues, now_ms)
-    db.run("set_deleted_failures", msgspec.json.encode(record).decode())
+    sql.set_deleted_failures(db, msgspec.json.encode(record).decode())

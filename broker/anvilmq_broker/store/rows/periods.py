@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import timeline
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.schedules.timeline import Era, Timeline
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.rows.scheduler_rows import Stored
@@ -52,7 +53,7 @@ class Periods:
         """The histories of the schedulers that have had another schedule, by name."""
         edited = {one.name: one for one in self._definitions if one.updated_ms != one.created_ms}
         timings = defaultdict[tuple[str, int], list[tuple[int, str]]](list)
-        for name, number, until_ms, timing in self._db.run_each("past_timings_of", list(edited)):
+        for name, number, until_ms, timing in sql.past_timings_of(self._db, list(edited)):
             timings[name, number].append((until_ms, timing))
         histories = {}
         for (name, number), past in timings.items():

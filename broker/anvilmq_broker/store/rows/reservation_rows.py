@@ -9,7 +9,9 @@ from anvilmq_broker.domain.messages.deduplication import (
     Mode,
     Reservation,
 )
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store import sql
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import job_rows
 
 Key = tuple[int, str]
 """A queue ID and a deduplication ID."""
@@ -17,16 +19,16 @@ Key = tuple[int, str]
 
 def load(db: Database, keys: Collection[Key], now_ms: int) -> dict[Key, Reservation]:
     """Return the reservations that exist and have not expired."""
-    rows = db.run_rows("get_reservations", list(keys), now_ms) if keys else []
+    rows = sql.get_reservations(db, list(keys), now_ms) if keys else []
     return {
-        (queue_id, name): Reservation(
-            Mode(mode),
-            JobRef(number, created_ms),
-            ttl_ms,
-            expires_at or 0,
-            JobRef(pending, pending_ms) if pending else None,
+        (row.queue_id, row.dedup_id): Reservation(
+            Mode(row.mode),
+            JobRef(row.job_id, row.job_created_ms),
+            row.ttl_ms,
+            row.expires_at or 0,
+            job_rows.to_ref(row.pending_job_id, row.pending_created_ms),
         )
-        for queue_id, name, mode, number, created_ms, ttl_ms, expires_at, pending, pending_ms in rows
+        for row in rows
     }
 
 
@@ -37,14 +39,22 @@ def find(db: Database, key: Key, now_ms: int) -> Reservation | None:
 def save(db: Database, changes: Mapping[Key, Reservation | None]) -> None:
     """Store which jobs hold each deduplication ID. A value of None releases the ID."""
     if rows := [_row(key, reservation) for key, reservation in changes.items() if reservation]:
-        db.run_rows("put_reservations", rows)
+        sql.put_reservations(db, rows)
     if released := [key for key, reservation in changes.items() if reservation is None]:
-        db.run_rows("delete_reservations", released)
+        sql.delete_reservations(db, released)
 
 
-def _row(key: Key, reservation: Reservation) -> Row:
+def _row(key: Key, reservation: Reservation) -> sql.PutReservationsInput:
+    queue_id, dedup_id = key
     holder, pending = reservation.holder, reservation.pending
-    return (
-        *key, int(reservation.mode), holder.number, holder.created_ms, reservation.ttl_ms, reservation.expires_at_ms or None,
-        *((pending.number, pending.created_ms) if pending else (None, None)),
-    )  # fmt: skip
+    return sql.PutReservationsInput(
+        queue_id=queue_id,
+        dedup_id=dedup_id,
+        mode=int(reservation.mode),
+        job_id=holder.number,
+        job_created_ms=holder.created_ms,
+        ttl_ms=reservation.ttl_ms,
+        expires_at=reservation.expires_at_ms or None,
+        pending_job_id=pending.number if pending else None,
+        pending_created_ms=pending.created_ms if pending else None,
+    )

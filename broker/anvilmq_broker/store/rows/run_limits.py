@@ -13,6 +13,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import graph, slots, substitution, template
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.templates import TemplateSpec
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import graph_rows, scheduler_rows
 
@@ -49,7 +50,7 @@ class CurrentLimits:
         run.
         """
         if name not in self._specs:
-            stored = self._db.scalar("get_template_spec", name)
+            stored = sql.get_template_spec(self._db, name)
             self._specs[name] = None if stored is None else _decode_spec(stored)
         spec = self._specs[name]
         if spec is None:
@@ -84,22 +85,24 @@ def render(
     definitions = graph_rows.definitions(db, runs)
     zone_of_scheduler = cache(partial(_zone_of, db))
     limits = {}
-    for row in db.run_each("run_inputs", runs):
-        number, created_ms, at_ms, zone, scheduler, parameters, defaults, payload, *previous = row
-        nested_call = graph.step_of(definitions[number]).template
+    for row in sql.run_inputs(db, runs):
+        zone = row.time_zone
+        nested_call = graph.step_of(definitions[row.id]).template
         if nested_call is not None:
             # A run that is nested in another flow keeps its parameters in its payload.
-            given = _decode_object(payload or b"{}")
+            given = _decode_object(row.data or b"{}")
             zone = nested_call.zone
         else:
-            given = _decode_object(defaults or "{}") | _decode_object(parameters or "{}")
+            given = _decode_object(row.defaults or "{}") | _decode_object(row.parameters or "{}")
         if zone is None:
             # Earlier releases did not record the time zone of a run.
-            zone = zone_of_scheduler(scheduler) if scheduler else ""
-        previous_time, previous_date = previous
-        run_id = ids.encode(created_ms, number)
-        run = template.RunValues(run_id, at_ms, zone, "", previous_time, previous_date)
-        limits[number] = template.limit_for_run(spec, given, run)
+            zone = zone_of_scheduler(row.scheduler) if row.scheduler else ""
+
+        run_id = ids.encode(row.created_ms, row.id)
+        run = template.RunValues(
+            run_id, row.run_time_ms, zone, "", row.previous_time, row.previous_date
+        )
+        limits[row.id] = template.limit_for_run(spec, given, run)
     return limits
 
 
@@ -119,7 +122,7 @@ def count_runs(db: Database, stored: template.Template) -> RunCounts:
     runs = _unfinished_runs(db, stored.name)
     if not runs:
         return RunCounts()
-    rows = db.run_each("slots_of_graphs", runs)
+    rows = sql.slots_of_graphs(db, runs)
     actual_slots = {number: slot for number, slot, _ in rows}
     within_limit = 0
     for number, limit in render(db, stored.spec, list(actual_slots)).items():
@@ -129,7 +132,7 @@ def count_runs(db: Database, stored: template.Template) -> RunCounts:
     oldest_id = ""
     if waiting:
         oldest = min(waiting)
-        oldest_id = ids.encode(db.scalar("job_created_ms", oldest), oldest)
+        oldest_id = ids.encode(sql.job_created_ms(db, oldest), oldest)
     outside_limit = len(runs) - within_limit
     return RunCounts(outside_limit, len(waiting), oldest_id)
 
@@ -138,7 +141,7 @@ def _unfinished_runs(db: Database, name: str) -> list[int]:
     """Return the job numbers of up to 1,000 unfinished runs of a template, even nested ones."""
     runs = []
     outer_flows = set()
-    for number, flow, root_template in db.run("template_users", name, _MAX_RUNS):
+    for number, flow, root_template in sql.template_users(db, name, _MAX_RUNS):
         if root_template == name:
             runs.append(number)
         else:
@@ -146,6 +149,6 @@ def _unfinished_runs(db: Database, name: str) -> list[int]:
             # below.
             outer_flows.add(flow)
     if outer_flows:
-        nested = db.run_each("nested_template_runs", sorted(outer_flows), name, _MAX_SEARCHED_JOBS)
+        nested = sql.nested_template_runs(db, sorted(outer_flows), name, _MAX_SEARCHED_JOBS)
         runs += [number for (number,) in nested]
     return sorted(runs)[:_MAX_RUNS]

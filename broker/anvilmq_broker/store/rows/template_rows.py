@@ -8,7 +8,8 @@ import msgspec
 
 from anvilmq_broker.domain.flows.template import Template
 from anvilmq_broker.domain.messages.templates import TemplateSpec
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store import sql
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.scheduler_rows import decode_owner
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -17,7 +18,7 @@ _decode_spec: Final = msgspec.msgpack.Decoder(TemplateSpec).decode
 
 def find(db: Database, name: str) -> Template | None:
     """Return the template with this name, if it exists."""
-    rows = db.run("get_template", name)
+    rows = sql.get_template(db, name)
     return to_template(rows[0]) if rows else None
 
 
@@ -40,7 +41,7 @@ def nesting(db: Database, name: str) -> list[Template]:
     """Return the templates that run the one with this name, at any depth. This scans the table."""
     templates, names = dict[str, Template](), [name]
     for inner in names:
-        for (candidate,) in db.run("templates_mentioning", inner.encode()):
+        for (candidate,) in sql.templates_mentioning(db, inner.encode()):
             if (
                 candidate not in templates
                 and (outer := find(db, candidate))
@@ -51,33 +52,30 @@ def nesting(db: Database, name: str) -> list[Template]:
     return list(templates.values())
 
 
-def to_template(row: Row) -> Template:
+def to_template(row: sql.TemplateRow) -> Template:
     """Convert a row of `get_template`."""
-    name, hashed, owner, spec, created_ms, updated_ms = row
     return Template(
-        name,
-        _decode_spec(spec),
-        hashed,
-        created_ms,
-        updated_ms,
-        decode_owner(owner) if owner else None,
+        name=row.name,
+        spec=_decode_spec(row.spec),
+        content_hash=row.content_hash,
+        created_ms=row.created_ms,
+        updated_ms=row.updated_ms,
+        owner=decode_owner(row.owner) if row.owner else None,
     )
 
 
 def save(db: Database, template: Template) -> None:
     """Insert or update a template."""
     owner = template.owner
-    owner_columns = (
-        (owner.kind, owner.namespace, owner.name, _encode(owner))
-        if owner
-        else (None, None, None, None)
-    )
-    db.run(
-        "put_template",
-        template.name,
-        template.content_hash,
-        *owner_columns,
-        _encode(template.spec),
-        template.created_ms,
-        template.updated_ms,
+    sql.put_template(
+        db,
+        name=template.name,
+        content_hash=template.content_hash,
+        owner_kind=owner.kind if owner else None,
+        owner_namespace=owner.namespace if owner else None,
+        owner_name=owner.name if owner else None,
+        owner=_encode(owner) if owner else None,
+        spec=_encode(template.spec),
+        created_ms=template.created_ms,
+        updated_ms=template.updated_ms,
     )

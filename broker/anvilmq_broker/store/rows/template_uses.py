@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.flows import template
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.templates import TemplateRecord, TemplateRuns, TemplateSpec
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import run_limits, template_rows
 
@@ -27,7 +28,7 @@ def begin(db: Database, graph: int, stored: template.Template) -> None:
         (one.name, one.revision if stored.spec.pins_runs else "")
         for one in template_rows.with_nested(db, stored)
     ]
-    db.run_rows("put_template_uses", rows, graph)
+    sql.put_template_uses(db, rows, graph)
 
 
 def begin_without_template(db: Database, graph: int, steps: Iterable[NewNode]) -> None:
@@ -36,27 +37,27 @@ def begin_without_template(db: Database, graph: int, steps: Iterable[NewNode]) -
     nested = filter(None, (template_rows.find(db, name) for name in sorted(names)))
     names |= {inner.name for one in nested for inner in template_rows.with_nested(db, one)}
     if names:
-        db.run_rows("put_template_uses", [(name, "") for name in sorted(names)], graph)
+        sql.put_template_uses(db, [(name, "") for name in sorted(names)], graph)
 
 
 def end(db: Database, graphs: Sequence[int]) -> None:
     """Release the templates of these graphs."""
-    released = sorted(set(db.run_each("delete_template_uses", graphs))) if graphs else ()
+    released = sorted(set(sql.delete_template_uses(db, graphs))) if graphs else ()
     for name, revision in released:
         if revision:
-            db.run("delete_unused_template_revision", name, revision)
+            sql.delete_unused_template_revision(db, name, revision)
 
 
 def inherited(db: Database, node: int) -> dict[str, str]:
     """Return the revision of each template that the graphs around a node use. It is empty if they
     are not pinned.
     """
-    return {name: revision for _, name, revision in sorted(db.run("inherited_template_uses", node))}
+    return {name: revision for _, name, revision in sorted(sql.inherited_template_uses(db, node))}
 
 
 def find_spec(db: Database, name: str, revision: str) -> TemplateSpec | None:
     """Return the pinned revision of a template, or else the current one."""
-    old = db.scalar("get_template_revision", name, revision) if revision else None
+    old = sql.get_template_revision(db, name, revision) if revision else None
     return (
         msgspec.msgpack.decode(old, type=TemplateSpec) if old else template_rows.find_spec(db, name)
     )
@@ -75,7 +76,7 @@ def describe(db: Database, stored: template.Template) -> TemplateRecord:
     """Return the record that describes a stored template, with counts of its unfinished runs."""
     # Runs are counted by the revision that they are pinned to. The key "" is always present, and
     # counts unpinned runs.
-    counts = dict[str, int](db.run("count_template_uses", stored.name, _MAX_COUNTED))
+    counts = dict[str, int](sql.count_template_uses(db, stored.name, _MAX_COUNTED))
     unpinned = counts.pop("")
     old = {revision: count for revision, count in counts.items() if revision != stored.revision}
     # Count the runs that wait for a slot, and the `uncounted` runs, which the current concurrency

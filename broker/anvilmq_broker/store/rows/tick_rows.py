@@ -6,15 +6,16 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource, Waits
+from anvilmq_broker.domain.messages.tick_history import DayCounts, Outcome, TickSource, Waits
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import health, tick_records
 from anvilmq_broker.domain.schedules.health import Severity
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store import sql
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import approval_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 
@@ -24,7 +25,7 @@ Tick = tuple[int, int]
 TOTALS: Final = 0
 """The scheduler ID under which `tick_histories` holds the sum of all other rows."""
 COUNTED: Final = tuple(outcome for outcome in Outcome if outcome is not Outcome.UNKNOWN)
-"""The outcomes that `tick_days` counts, in the order of its columns."""
+"""The outcomes that `tick_days` counts."""
 _DAY_COLUMNS: Final = (*COUNTED, Severity.NOTABLE, Severity.LOST)
 _PAGE_SIZE: Final = 250
 
@@ -40,19 +41,110 @@ class TickOfRun(NamedTuple):
     record: TickRecord
 
 
+def to_record(row: sql.TickRow) -> TickRecord:
+    """Convert a row of TICK_COLUMNS."""
+    # Every tick passes through here, and this many keywords would cost several times as much.
+    return TickRecord(
+        row.scheduler_id,
+        row.tick_ms,
+        row.fired_at,
+        row.job_id,
+        row.outcome,
+        row.is_handled,
+        row.open_runs,
+        row.latest_id,
+        row.latest_created_ms,
+        row.latest_source,
+        row.latest_started_ms,
+        row.run_id,
+        row.run_created_ms,
+        row.run_source,
+        row.run_started_ms,
+        row.finished_ms,
+        row.queue,
+        row.step,
+        row.message,
+        row.completed_id,
+        row.completed_ms,
+        row.day,
+        row.last_ms,
+        row.timing,
+        row.waits,
+        row.is_restored,
+        row.is_old,
+        row.was_rejected,
+        row.has_steps,
+        row.returned_id,
+        row.due_ms,
+        row.cause,
+    )
+
+
+def _to_row(record: TickRecord) -> sql.PutTicksInput:
+    return sql.PutTicksInput(
+        scheduler_id=record.scheduler_id,
+        tick_ms=record.tick_ms,
+        fired_at=record.fired_at,
+        job_id=record.job_id,
+        outcome=record.outcome,
+        is_handled=record.is_handled,
+        open_runs=record.open_runs,
+        latest_id=record.latest_id,
+        latest_created_ms=record.latest_created_ms,
+        latest_source=record.latest_source,
+        latest_started_ms=record.latest_started_ms,
+        run_id=record.run_id,
+        run_created_ms=record.run_created_ms,
+        run_source=record.run_source,
+        run_started_ms=record.run_started_ms,
+        finished_ms=record.finished_ms,
+        queue=record.queue,
+        step=record.step,
+        message=record.message,
+        completed_id=record.completed_id,
+        completed_ms=record.completed_ms,
+        day=record.day,
+        last_ms=record.last_ms,
+        timing=record.timing,
+        waits=record.waits,
+        is_restored=record.is_restored,
+        is_old=record.is_old,
+        was_rejected=record.was_rejected,
+        has_steps=record.has_steps,
+        returned_id=record.returned_id,
+        due_ms=record.due_ms,
+        cause=record.cause,
+    )
+
+
+def to_day_counts(row: sql.TickDayRow) -> DayCounts:
+    """Convert a row of `tick_days`."""
+    # A count is negative if a tick changed after its day had been pruned.
+    return DayCounts(
+        day=row.day,
+        unfinished=max(row.unfinished, 0),
+        completed=max(row.completed, 0),
+        failed=max(row.failed, 0),
+        cancelled=max(row.cancelled, 0),
+        skipped=max(row.skipped, 0),
+        missed=max(row.missed, 0),
+        notable=max(row.notable, 0),
+        lost=max(row.lost, 0),
+    )
+
+
 def covering(db: Database, ticks: list[Tick]) -> dict[Tick, TickRecord]:
     """Return the record of each of these ticks that has one. It may be a range."""
     records = {}
-    for tick_ms, *columns in db.run_rows("covering_ticks", ticks) if ticks else []:
-        record = TickRecord(*columns)
-        records[record.scheduler_id, tick_ms] = record
+    for row in sql.covering_ticks(db, ticks) if ticks else []:
+        records[row.scheduler_id, row.wanted_ms] = to_record(row)
     return records
 
 
 def waiting(db: Database, scheduler_ids: Sequence[int]) -> list[TickRecord]:
     """Return the records of the ticks that wait for their regular runs, oldest first."""
-    rows = db.run_each("waiting_ticks", sorted(scheduler_ids)) if scheduler_ids else []
-    return sorted((TickRecord(*row) for row in rows), key=lambda record: record.tick_ms)
+    rows = sql.waiting_ticks(db, sorted(scheduler_ids)) if scheduler_ids else []
+    return sorted((to_record(row) for row in rows), key=lambda record: record.tick_ms)
 
 
 def has_held_ticks(db: Database, stored: Stored) -> bool:
@@ -64,10 +156,17 @@ def has_held_ticks(db: Database, stored: Stored) -> bool:
 
 def of_jobs(db: Database, numbers: Sequence[int]) -> dict[int, TickOfRun]:
     """Return the tick of each of these jobs that has one, by job number."""
-    rows = db.run_each("ticks_of_jobs", sorted(set(numbers))) if numbers else []
+    rows = sql.ticks_of_jobs(db, sorted(set(numbers))) if numbers else []
     return {
-        number: TickOfRun(root, state, finished_ms, source, started_ms, TickRecord(*columns))
-        for number, root, state, finished_ms, source, started_ms, *columns in rows
+        row.number: TickOfRun(
+            row.root,
+            row.root_state,
+            row.root_finished_at,
+            row.root_source,
+            row.root_started_ms,
+            to_record(row),
+        )
+        for row in rows
     }
 
 
@@ -75,7 +174,7 @@ def rejected_runs(db: Database, roots: Sequence[int]) -> set[int]:
     """Return those of these flows in which someone has rejected an approval."""
     if not roots:
         return set()
-    flows: dict[int, int] = dict(db.run_each("cancelled_control_nodes", sorted(set(roots))))
+    flows: dict[int, int] = dict(sql.cancelled_control_nodes(db, sorted(set(roots))))
     decisions = approval_rows.decisions(db, sorted(flows))
     return {flows[number] for number, decision in decisions.items() if not decision.approved}
 
@@ -83,9 +182,9 @@ def rejected_runs(db: Database, roots: Sequence[int]) -> set[int]:
 def newest_first(db: Database, scheduler_id: int, from_ms: int, to_ms: int) -> Iterator[TickRecord]:
     """Yield the stored records that overlap the period from `from_ms` to just before `to_ms`."""
     while True:
-        rows = db.run("ticks_before", scheduler_id, to_ms, _PAGE_SIZE)
+        rows = sql.ticks_before(db, scheduler_id, to_ms, _PAGE_SIZE)
         for row in rows:
-            record = TickRecord(*row)
+            record = to_record(row)
             if record.end_ms < from_ms:
                 return
             yield record
@@ -122,7 +221,7 @@ def resize(
         (number, by_records[number], by_records[number] + by_days[number], by_jobs[number])
         for number in (TOTALS, *scheduler_ids)
     ]
-    db.run_rows("resize_histories", rows)
+    sql.resize_histories(db, rows)
 
 
 class TickWriter:
@@ -132,11 +231,11 @@ class TickWriter:
         self._db = db
         self._now_ms = now_ms
         self._first_day = now_ms // tick_records.DAY_MS - retention.TICK_DAYS_KEPT
-        self._started: list[Row] = []
+        self._started: list[tuple[int, int, int, int]] = []
         self._started_days: list[tuple[int, int]] = []
         self._changed: dict[Tick, TickRecord] = {}
         self._deleted: list[Tick] = []
-        self._links: dict[int, Row] = {}
+        self._links: dict[int, sql.PutTickRunsInput] = {}
         self._days: defaultdict[tuple[int, int], Counter[Outcome | Severity]] = defaultdict(Counter)
         self._old_records = Counter[int]()
 
@@ -163,7 +262,14 @@ class TickWriter:
 
     def link(self, tick: Tick, run: JobRef, source: TickSource, delay_ms: int = 0) -> None:
         """Record what has just started or retried a run. A punctual regular run needs no link."""
-        self._links[run.number] = (run.number, *tick, source.value, delay_ms)
+        scheduler_id, tick_ms = tick
+        self._links[run.number] = sql.PutTickRunsInput(
+            job_id=run.number,
+            scheduler_id=scheduler_id,
+            tick_ms=tick_ms,
+            source=source.value,
+            delay_ms=delay_ms,
+        )
 
     def isolate(self, stored: Stored, tick_ms: int) -> TickRecord:
         """Return the record of a single tick for `save`, after splitting any range around it."""
@@ -190,8 +296,8 @@ class TickWriter:
         """Save at most one range for each scheduler, leaving out the times that have a record."""
         periods = [(one.scheduler_id, one.tick_ms, one.end_ms) for one in ranges]
         existing = defaultdict[int, list[TickRecord]](list)
-        for row in self._db.run_rows("ticks_within", periods) if periods else []:
-            record = TickRecord(*row)
+        for row in sql.ticks_within(self._db, periods) if periods else []:
+            record = to_record(row)
             existing[record.scheduler_id].append(record)
         for period in ranges:
             first_ms = period.tick_ms
@@ -204,23 +310,34 @@ class TickWriter:
     def flush(self) -> None:
         """Write the collected changes."""
         if self._deleted:
-            self._db.run_rows("delete_ticks", self._deleted)
+            sql.delete_ticks(self._db, self._deleted)
         if self._started:
-            self._db.run_rows("insert_ticks", self._started, self._now_ms)
+            sql.insert_ticks(self._db, self._started, self._now_ms)
         if self._started_days:
             started = Counter(self._started_days).items()
-            self._db.run_rows("count_started_ticks", [(*key, count) for key, count in started])
+            sql.count_started_ticks(self._db, [(*key, count) for key, count in started])
         if self._changed:
-            self._db.run_rows("put_ticks", [astuple(record) for record in self._changed.values()])
+            sql.put_ticks(self._db, [_to_row(record) for record in self._changed.values()])
         if self._links:
-            self._db.run_rows("put_tick_runs", list(self._links.values()), self._now_ms)
+            sql.put_tick_runs(self._db, list(self._links.values()), self._now_ms)
         days = [
-            (*key, *(counts[column] for column in _DAY_COLUMNS))
-            for key, counts in self._days.items()
-            if any(counts[column] for column in _DAY_COLUMNS)
+            sql.CountTickDaysInput(
+                scheduler_id=scheduler_id,
+                day=day,
+                unfinished=counts.get(Outcome.UNFINISHED, 0),
+                completed=counts.get(Outcome.COMPLETED, 0),
+                failed=counts.get(Outcome.FAILED, 0),
+                cancelled=counts.get(Outcome.CANCELLED, 0),
+                skipped=counts.get(Outcome.SKIPPED, 0),
+                missed=counts.get(Outcome.MISSED, 0),
+                notable=counts.get(Severity.NOTABLE, 0),
+                lost=counts.get(Severity.LOST, 0),
+            )
+            for (scheduler_id, day), counts in self._days.items()
+            if any(count and column in _DAY_COLUMNS for column, count in counts.items())
         ]
         if days:
-            self._db.run_rows("count_tick_days", days)
+            sql.count_tick_days(self._db, days)
         if self._old_records:
             resize(self._db, records=self._old_records)
         self._deleted = []

@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 
 
@@ -26,11 +27,11 @@ class Marker(msgspec.Struct, frozen=True):
 
 
 def load(db: Database) -> Marker:
-    return msgspec.json.decode(db.scalar("get_transfer_marker") or "{}", type=Marker)
+    return msgspec.json.decode(sql.get_transfer_marker(db) or "{}", type=Marker)
 
 
 def save(db: Database, marker: Marker) -> None:
-    db.run("set_transfer_marker", msgspec.json.encode(marker).decode())
+    sql.set_transfer_marker(db, msgspec.json.encode(marker).decode())
 
 
 def require_active(db: Database) -> None:

@@ -10,12 +10,13 @@ UPDATE jobs SET delayed_at = :delayed_at FROM rows WHERE jobs.id = :id;
 
 -- name: set_content_types
 -- Replace the content types of jobs. NULL means JSON.
--- rows: job_id int, content_type text
+-- rows: job_id int, content_type text?
 UPDATE job_bodies SET content_type = :content_type FROM rows WHERE job_bodies.job_id = :job_id;
 
 -- name: get_candidates
 -- Load the columns that filters need, by job ID.
 -- each: id int
+-- returns: ListingRow
 SELECT LISTING_COLUMNS
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
 

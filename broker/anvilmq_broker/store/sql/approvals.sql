@@ -1,6 +1,7 @@
 -- name: waiting_approvals
 -- Get a page of the steps that may be waiting for a signal, newest flow first. A loop that is about to finish also matches.
 -- params: flow_id int, before int, first_flow_id int, first_id int, page small
+-- not null: flow_id
 SELECT j.flow_id, j.id, j.queue_id, s.info
 FROM jobs AS j INDEXED BY jobs_approvals CROSS JOIN graph_steps AS s ON s.job_id = j.id
 WHERE j.state = WAITING_CHILDREN AND j.pending = 1 AND j.started_at IS NOT NULL AND j.traits & FLAG_CONTROL_NODE <> 0
@@ -18,14 +19,16 @@ WHERE j.flow_id = :flow_id AND j.state = WAITING_CHILDREN AND j.pending = 1 AND 
 -- name: flow_roots
 -- Get the columns of `newest_flows` for these flows.
 -- each: flow_id int
-SELECT f.root_id, j.queue_id, j.state, DUE_AT, coalesce(f.template, ''), j.created_ms
+-- returns: FlowRootRow
+SELECT f.root_id, j.queue_id, j.state, DUE_AT AS due_at, coalesce(f.template, '') AS template, j.created_ms
 FROM rows CROSS JOIN flows AS f ON f.root_id = :flow_id CROSS JOIN jobs AS j ON j.id = f.root_id;
 
 -- name: approval_inputs
 -- List the first steps that a step depends on, each with its result unless that is too large.
 -- params: step_id int, max_bytes small, page small
-SELECT s.name, j.id, j.created_ms, j.queue_id, j.state, length(r.data), r.content_type,
-    CASE WHEN length(r.data) <= :max_bytes THEN r.data END
+-- returns: StepDataRow
+SELECT s.name, j.id, j.created_ms, j.queue_id, j.state, length(r.data) AS size, r.content_type,
+    CASE WHEN length(r.data) <= :max_bytes THEN r.data END AS data
 FROM graph_dependencies AS d CROSS JOIN graph_steps AS s ON s.job_id = d.dependency_id CROSS JOIN jobs AS j ON j.id = s.job_id
 LEFT JOIN results AS r ON r.job_id = j.id
 WHERE d.step_id = :step_id ORDER BY d.dependency_id LIMIT :page;
@@ -33,8 +36,9 @@ WHERE d.step_id = :step_id ORDER BY d.dependency_id LIMIT :page;
 -- name: approval_dependents
 -- List some of the steps that depend on a step, each with its payload unless that is too large.
 -- params: step_id int, max_bytes small, page small
-SELECT s.name, j.id, j.created_ms, j.queue_id, j.state, length(b.data), b.content_type,
-    CASE WHEN length(b.data) <= :max_bytes THEN b.data END, s.info
+-- returns: DependentStepRow(StepDataRow)
+SELECT s.name, j.id, j.created_ms, j.queue_id, j.state, length(b.data) AS size, b.content_type,
+    CASE WHEN length(b.data) <= :max_bytes THEN b.data END AS data, s.info
 FROM graph_dependencies AS d CROSS JOIN graph_steps AS s ON s.job_id = d.step_id CROSS JOIN jobs AS j ON j.id = s.job_id
 CROSS JOIN job_bodies AS b ON b.job_id = j.id
 WHERE d.dependency_id IN (:step_id) ORDER BY d.dependency_id LIMIT :page;

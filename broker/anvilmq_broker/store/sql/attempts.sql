@@ -10,7 +10,7 @@ WHERE id IN (SELECT :id FROM rows) AND state + 0 = ACTIVE AND traits & FLAGS_NO_
 
 -- name: insert_results
 -- Store job results. An empty result has no row.
--- rows: job_id int, content_type text, data blob
+-- rows: job_id int, content_type text?, data blob
 INSERT INTO results (job_id, content_type, data) SELECT :job_id, :content_type, :data
 FROM rows WHERE true
 ON CONFLICT (job_id) DO UPDATE SET content_type = excluded.content_type, data = excluded.data;
@@ -18,8 +18,8 @@ ON CONFLICT (job_id) DO UPDATE SET content_type = excluded.content_type, data = 
 -- name: insert_attempts
 -- Record attempts that ended without completing their job.
 -- rows: job_id int, start small, number small, worker_id text, started_at int, ended_at int, outcome small, token text
--- rows: settle_outcome small, answer small, handler_returned small
--- rows: error_type text, error_message text, error_stack text, error_details text
+-- rows: settle_outcome small, answer small, handler_returned small?
+-- rows: error_type text?, error_message text?, error_stack text?, error_details text?
 INSERT INTO attempts (
     job_id, start, number, worker_id, started_at, ended_at, outcome, token, settle_outcome, answer, handler_returned, error_type,
     error_message, error_stack, error_details
@@ -40,6 +40,7 @@ DELETE FROM attempts WHERE job_id IN (SELECT :job_id FROM rows) AND start <= (
 -- name: get_attempts_by_start
 -- Load one attempt of each job.
 -- rows: job_id int, start small
+-- returns: AttemptRow
 SELECT a.job_id, a.number, a.start, a.worker_id, a.started_at, a.ended_at, a.outcome, a.handler_returned, a.error_type, a.error_message,
     a.error_stack, a.error_details
 FROM rows CROSS JOIN attempts AS a ON a.job_id = :job_id AND a.start = :start;
@@ -58,7 +59,7 @@ ON CONFLICT (job_id) DO UPDATE SET progress = excluded.progress;
 
 -- name: set_blocked
 -- Mark an attempt as blocked. The time is kept if only its reason or message changes.
--- params: job_id int, token text, reason text, message text, now_ms int
+-- params: job_id int, token text?, reason text, message text, now_ms int
 INSERT INTO job_progress (job_id, progress, blocked_token, blocked_reason, blocked_message, blocked_since)
 VALUES (:job_id, '', :token, :reason, :message, :now_ms)
 ON CONFLICT (job_id) DO UPDATE SET
@@ -73,6 +74,7 @@ ON CONFLICT (job_id) DO UPDATE SET
 -- Report jobs as blocked whenever they are not running, and return when each was first held.
 -- params: message text, now_ms int
 -- each: job_id int
+-- not null: blocked_since
 INSERT INTO job_progress (job_id, progress, blocked_token, blocked_reason, blocked_message, blocked_since)
 SELECT :job_id, '', 'held', 'Held', :message, :now_ms FROM rows WHERE true
 ON CONFLICT (job_id) DO UPDATE SET
@@ -89,6 +91,8 @@ WHERE job_id = :job_id;
 -- name: blocked_jobs
 -- List the oldest blocked jobs in a range of job numbers.
 -- params: low int, high int, page small
+-- returns: BlockedJobRow
+-- not null: blocked_reason, blocked_message, blocked_since
 SELECT j.id, j.created_ms, j.queue_id, j.scheduler, p.blocked_reason, p.blocked_message, p.blocked_since
 FROM job_progress AS p CROSS JOIN jobs AS j ON j.id = p.job_id
 WHERE p.job_id >= :low AND p.job_id <= :high AND p.blocked_token IS NOT NULL AND p.blocked_token = coalesce(j.token, 'held')
@@ -103,6 +107,7 @@ FROM rows CROSS JOIN jobs AS j ON j.id = :id;
 -- name: count_log_lines
 -- Count a job's stored log lines.
 -- params: job_id int
+-- returns: value
 SELECT count(*) FROM job_logs WHERE job_id = :job_id;
 
 -- name: insert_log_lines

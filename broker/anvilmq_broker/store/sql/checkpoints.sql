@@ -1,18 +1,20 @@
 -- name: checkpoint_usage
 -- Get each job's lease tokens and flags, with the number and size of its checkpoints apart from signals and messages.
 -- each: id int
+-- returns: CheckpointUsageRow
 SELECT
-    j.id, j.created_ms, j.queue_id, j.token, j.last_token, j.traits, count(c.size),
-    CAST(coalesce(sum(c.size), 0) AS bigint), coalesce(max(c.position) + 1, 0)
+    j.id, j.created_ms, j.queue_id, j.token, j.last_token, j.traits, count(c.size) AS entries,
+    CAST(coalesce(sum(c.size), 0) AS bigint) AS total_size, coalesce(max(c.position) + 1, 0) AS next_position
 FROM jobs AS j LEFT JOIN checkpoints AS c ON c.job_id = j.id AND c.kind + 0 NOT IN (KIND_SIGNAL, KIND_MESSAGE)
 WHERE j.id IN (SELECT :id FROM rows) GROUP BY j.id;
 
 -- name: find_checkpoints
 -- Get checkpoints by kind and name.
 -- rows: job_id int, kind small, name text
+-- returns: CheckpointRow
 SELECT
     c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
-    k.id, k.created_ms, k.finished_at
+    k.id AS child_id, k.created_ms AS child_created_ms, k.finished_at AS child_finished_at
 FROM rows CROSS JOIN checkpoints AS c ON c.job_id = :job_id AND c.kind = :kind AND c.name = :name
 LEFT JOIN jobs AS k ON k.id = c.child_id;
 
@@ -20,16 +22,17 @@ LEFT JOIN jobs AS k ON k.id = c.child_id;
 -- Get the checkpoints of several jobs, from the given kind upward.
 -- params: first_kind small, finished_calls small
 -- each: job_id int
+-- returns: CheckpointRow
 SELECT
     c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
-    k.id, k.created_ms, k.finished_at
+    k.id AS child_id, k.created_ms AS child_created_ms, k.finished_at AS child_finished_at
 FROM rows CROSS JOIN checkpoints AS c ON c.job_id = :job_id AND c.kind >= :first_kind
 LEFT JOIN jobs AS k ON k.id = c.child_id WHERE :finished_calls = 1 OR k.finished_at IS NULL;
 
 -- name: put_checkpoints
 -- Store new checkpoints, and change existing ones.
--- rows: job_id int, kind small, name text, position small, status small, size small, at_ms int, due_at int, signal text
--- rows: child_id int, content_type text, value blob, details blob
+-- rows: job_id int, kind small, name text, position small, status small, size small, at_ms int, due_at int?, signal text?
+-- rows: child_id int?, content_type text?, value blob, details blob?
 INSERT INTO checkpoints (job_id, kind, name, position, status, size, at_ms, due_at, signal, child_id, content_type, value, details)
 SELECT :job_id, :kind, :name, :position, :status, :size, :at_ms, :due_at, :signal, :child_id, :content_type, :value, :details
 FROM rows WHERE true
@@ -51,7 +54,9 @@ UPDATE jobs SET traits = traits | :flags WHERE id IN (SELECT :id FROM rows);
 -- name: checkpoint_sizes
 -- Get the number and size of each job's checkpoints, including signals.
 -- each: job_id int
-SELECT job_id, count(*), CAST(sum(size) AS bigint) FROM checkpoints WHERE job_id IN (SELECT :job_id FROM rows) GROUP BY job_id;
+-- not null: total_size
+SELECT job_id, count(*), CAST(sum(size) AS bigint) AS total_size
+FROM checkpoints WHERE job_id IN (SELECT :job_id FROM rows) GROUP BY job_id;
 
 -- name: jobs_with_input
 -- List those of the jobs that have a signal or a message.
@@ -89,5 +94,6 @@ DELETE FROM checkpoints WHERE job_id IN (SELECT :job_id FROM rows);
 
 -- name: export_checkpoints
 -- Export all checkpoints.
+-- returns: tuples
 SELECT job_id, kind, name, position, status, size, at_ms, due_at, signal, child_id, content_type, value, details
 FROM checkpoints ORDER BY job_id, kind, name;

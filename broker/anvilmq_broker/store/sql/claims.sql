@@ -1,7 +1,8 @@
 -- name: claim_heads
 -- Get the first due jobs at the next priority. Large payloads are omitted to bound the size of the result.
 -- params: queue_id small, above small, now_ms int, jobs small
-SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
+-- returns: DeliveryRow
+SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END AS data
 FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id
 WHERE j.queue_id = :queue_id AND j.priority = (
     SELECT f.priority FROM jobs AS f
@@ -39,7 +40,8 @@ ORDER BY j.ready_at, j.ready_seq LIMIT :jobs;
 -- name: get_queued_jobs
 -- Get the columns of `claim_heads` for the given jobs, without their payloads.
 -- each: id int
-SELECT DELIVERY_COLUMNS, NULL
+-- returns: DeliveryRow
+SELECT DELIVERY_COLUMNS, NULL AS data
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id
 LEFT JOIN job_progress AS p ON p.job_id = j.id;
 
@@ -51,14 +53,16 @@ SELECT job_id, data FROM job_bodies WHERE job_id IN (SELECT :job_id FROM rows);
 -- name: held_by_claim
 -- List the jobs that are still leased under a claim ID.
 -- params: worker_id text, claim_id text
-SELECT j.token, j.queue_id, DELIVERY_COLUMNS, b.data
+-- returns: HeldDeliveryRow(DeliveryRow)
+-- not null: token
+SELECT DELIVERY_COLUMNS, b.data, j.token, j.queue_id
 FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id
 WHERE j.claim_id IS NOT NULL AND j.claim_id = :claim_id AND j.worker_id = :worker_id ORDER BY j.id;
 
 -- name: start_jobs
 -- Mark claimed jobs active. `packed` is "<job ID> <worker ID>". The condition tests ready_seq rather than ready_at, so
 -- that the planner cannot choose to scan the ready index. The jobs behind a group's head can start without being queued.
--- params: now_ms int, claim_id text, worker_lease_ms int
+-- params: now_ms int, claim_id text?, worker_lease_ms int?
 -- pairs: token text, packed text
 UPDATE jobs SET
     state = ACTIVE, ready_at = NULL, ready_seq = NULL, attempt = attempt + 1, starts = starts + 1, token = :token,
@@ -76,7 +80,7 @@ WHERE j.id IN (SELECT :id FROM rows) AND IS_SUSPECT;
 
 -- name: set_attempt_limits
 -- Store the limits that active jobs take from their handlers.
--- rows: id int, max_attempts small, max_starts small, attempt_timeout_ms int, timeout_at int, traits small
+-- rows: id int, max_attempts small, max_starts small, attempt_timeout_ms int, timeout_at int?, traits small
 UPDATE jobs SET
     max_attempts = :max_attempts, max_starts = :max_starts, attempt_timeout_ms = :attempt_timeout_ms,
     timeout_at = :timeout_at, traits = :traits

@@ -7,6 +7,7 @@ AND ready_at <= :was_ms AND state = WAITING;
 
 -- name: get_time_shift
 -- Get the progress in shifting times after the clock was set back.
+-- returns: value?
 SELECT value FROM meta WHERE key = 'time_shift';
 
 -- name: set_time_shift

@@ -1,6 +1,8 @@
 -- name: find_custom_ids
 -- Find the jobs that have these custom IDs.
 -- rows: queue_id small, custom_id text
+-- returns: CustomIdRow
+-- not null: custom_id
 SELECT j.queue_id, j.custom_id, j.id, j.created_ms, j.state, j.finished_at, j.prune_at, j.flow_id
 FROM rows CROSS JOIN jobs AS j ON j.queue_id = :queue_id AND j.custom_id = :custom_id
     AND j.custom_id IS NOT NULL AND j.custom_id_freed_at IS NULL;
@@ -11,10 +13,15 @@ FROM rows CROSS JOIN jobs AS j ON j.queue_id = :queue_id AND j.custom_id = :cust
 UPDATE jobs SET custom_id = NULL WHERE id IN (SELECT :id FROM rows);
 
 -- name: retained_jobs
--- Get the fields of `lapsed_jobs.Retained` for those of these jobs that have finished.
+-- Get the reasons for which each of these jobs is stored, if it has finished.
+-- `is_kept` means that a pruning pass would have deleted the job, but for `kept_jobs`. `needing_parent` is the parent
+-- that the job must outlast (rule 1.12).
 -- each: id int
-SELECT id, queue_id, state, finished_at, prune_at, pinned, graph_completed_at IS NOT NULL, HALTS_GROUP,
-    CASE WHEN PARENT_NEEDS_JOB THEN (SELECT e.parent_id FROM edges AS e WHERE e.child_id = jobs.id) END
+-- returns: RetainedJobRow
+-- not null: finished_at
+SELECT id AS number, queue_id, state, finished_at, prune_at, pinned AS is_pinned, graph_completed_at IS NOT NULL AS is_kept,
+    HALTS_GROUP AS halts_group,
+    CASE WHEN PARENT_NEEDS_JOB THEN (SELECT e.parent_id FROM edges AS e WHERE e.child_id = jobs.id) END AS needing_parent
 FROM jobs WHERE id IN (SELECT :id FROM rows) AND finished_at + 0 IS NOT NULL;
 
 -- name: free_custom_ids

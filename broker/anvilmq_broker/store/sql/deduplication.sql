@@ -2,14 +2,15 @@
 -- Load the deduplication IDs that have not expired.
 -- params: now_ms int
 -- rows: queue_id small, dedup_id text
+-- returns: ReservationRow
 SELECT d.queue_id, d.dedup_id, d.mode, d.job_id, d.job_created_ms, d.ttl_ms, d.expires_at, d.pending_job_id, d.pending_created_ms
 FROM rows CROSS JOIN dedup AS d ON d.queue_id = :queue_id AND d.dedup_id = :dedup_id
 WHERE coalesce(d.expires_at > :now_ms, true);
 
 -- name: put_reservations
 -- Store which job holds each deduplication ID.
--- rows: queue_id small, dedup_id text, mode small, job_id int, job_created_ms int, ttl_ms int, expires_at int
--- rows: pending_job_id int, pending_created_ms int
+-- rows: queue_id small, dedup_id text, mode small, job_id int, job_created_ms int, ttl_ms int, expires_at int?
+-- rows: pending_job_id int?, pending_created_ms int?
 INSERT INTO dedup (queue_id, dedup_id, mode, job_id, job_created_ms, ttl_ms, expires_at, pending_job_id, pending_created_ms)
 SELECT :queue_id, :dedup_id, :mode, :job_id, :job_created_ms, :ttl_ms, :expires_at, :pending_job_id, :pending_created_ms
 FROM rows WHERE true
@@ -32,7 +33,7 @@ SELECT queue_id, dedup_id FROM dedup WHERE expires_at IS NOT NULL AND expires_at
 -- name: put_duplicate_receipts
 -- Store the receipts of adds that matched an existing job by its deduplication ID, replacing expired ones.
 -- params: created_ms int
--- rows: queue_id small, name text, key text, job_id int, job_created_ms int, expires_at int, digest blob
+-- rows: queue_id small, name text, key text, job_id int, job_created_ms int, expires_at int?, digest blob
 INSERT INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at)
 SELECT :queue_id, :name, :key, 0, :job_id, :job_created_ms, :digest, :created_ms, :expires_at FROM rows WHERE true
 ON CONFLICT (queue_id, name, key) DO UPDATE SET
@@ -41,6 +42,7 @@ ON CONFLICT (queue_id, name, key) DO UPDATE SET
 
 -- name: export_reservations
 -- Export the deduplication IDs.
+-- returns: tuples
 SELECT queue_id, dedup_id, mode, job_id, job_created_ms, ttl_ms, expires_at, pending_job_id, pending_created_ms
 FROM dedup ORDER BY queue_id, dedup_id;
 

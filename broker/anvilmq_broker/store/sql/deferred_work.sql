@@ -6,6 +6,7 @@ INSERT INTO pending_steps (id, step, payload) VALUES (:id, :step, :payload);
 -- name: take_task
 -- Delete a deferred task and return its payload.
 -- params: id int
+-- returns: value
 DELETE FROM pending_steps WHERE id = :id RETURNING payload;
 
 -- name: all_tasks

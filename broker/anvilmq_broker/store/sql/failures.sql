@@ -98,6 +98,8 @@ SELECT (SELECT group_concat(number) FROM (
 -- name: failure_sources
 -- Get the queue and the finish time of each job, and the scheduler and the template that started it.
 -- each: job_id int
+-- returns: FailureSourceRow
+-- not null: finished_at
 SELECT j.id, j.level, j.queue_id, j.scheduler, f.template, f.is_direct, j.finished_at
 FROM rows CROSS JOIN jobs AS j ON j.id = :job_id LEFT JOIN flows AS f ON f.root_id = j.flow_id;
 

@@ -8,8 +8,8 @@ FROM rows WHERE true;
 
 -- name: insert_flows
 -- Register new flows.
--- rows: root_id int, template text, parameters text, defaults text, template_version text, run_time_ms int, time_zone text
--- rows: previous_time text, previous_date text
+-- rows: root_id int, template text?, parameters text?, defaults text?, template_version text?, run_time_ms int?, time_zone text?
+-- rows: previous_time text?, previous_date text?
 INSERT INTO flows (root_id, template, parameters, defaults, template_version, run_time_ms, time_zone, previous_time, previous_date)
 SELECT :root_id, :template, :parameters, :defaults, :template_version, :run_time_ms, :time_zone, :previous_time, :previous_date
 FROM rows WHERE true;
@@ -18,12 +18,14 @@ FROM rows WHERE true;
 -- Get the position of each node in its flow. The last column has the number of children in its low 32 bits, and the
 -- number of failed or cancelled children in its high bits.
 -- each: id int
+-- returns: NodeRow
+-- not null: flow_id, flow_created_ms
 SELECT
-    j.id, j.flow_id, j.flow_created_ms, e.key, e.policy, e.parent_id, p.created_ms,
+    j.id, j.flow_id, j.flow_created_ms, e.key, e.policy, e.parent_id, p.created_ms AS parent_created_ms,
     (
         SELECT count(*) + (count(CASE WHEN k.state IN (FAILED, CANCELLED) THEN 1 END) << 32)
         FROM edges AS c CROSS JOIN jobs AS k ON k.id = c.child_id WHERE c.parent_id = j.id
-    )
+    ) AS packed_child_counts
 FROM rows CROSS JOIN jobs AS j ON j.id = :id
 LEFT JOIN edges AS e ON e.child_id = j.id LEFT JOIN jobs AS p ON p.id = e.parent_id;
 
@@ -37,6 +39,7 @@ UPDATE edges SET held = 0 WHERE child_id IN (SELECT :id FROM rows) AND held = 1 
 -- or have options that apply when their last child finishes (`gate`). The caller handles those.
 -- params: now_ms int
 -- pairs: id int, freed int
+-- returns: ParentRow
 UPDATE jobs SET
     pending = pending - :freed, state = CASE WHEN pending = :freed THEN WAITING ELSE WAITING_CHILDREN END,
     run_at = CASE WHEN pending = :freed THEN :now_ms ELSE run_at END,
@@ -53,6 +56,7 @@ UPDATE jobs SET pending = :pending FROM rows WHERE jobs.id = :id;
 -- name: ancestor_edges
 -- List the edges from jobs to their parents, and the further edges that a failure could propagate along.
 -- each: id int
+-- returns: EdgeRow
 WITH RECURSIVE reached (parent_id, child_id, key, policy, held) AS (
     SELECT e.parent_id, e.child_id, e.key, e.policy, e.held FROM rows CROSS JOIN edges AS e ON e.child_id = :id
     UNION
@@ -115,7 +119,8 @@ FROM rows CROSS JOIN edges AS e ON e.parent_id = :parent_id AND e.key = :key CRO
 -- name: flow_size
 -- Get a flow's node count and depth.
 -- params: flow_id int
-SELECT count(*), max(level) FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL;
+-- not null: deepest_level
+SELECT count(*), max(level) AS deepest_level FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL;
 
 -- name: flow_nodes
 -- List the nodes of several flows.
@@ -126,12 +131,15 @@ WHERE j.flow_created_ms = :created_ms;
 -- name: flow_states
 -- Get the node states for the summaries of several flows.
 -- each: flow_id int
-SELECT j.flow_id, j.flow_created_ms, j.state, DUE_AT, j.started_at
+-- returns: NodeStateRow
+-- not null: flow_id, flow_created_ms
+SELECT j.flow_id, j.flow_created_ms, j.state, DUE_AT AS due_at, j.started_at
 FROM rows CROSS JOIN jobs AS j ON j.flow_id = :flow_id AND j.flow_id IS NOT NULL;
 
 -- name: get_labelled_jobs
 -- Load jobs by ID, each with its labels.
 -- each: id int
+-- returns: LabelledJobRow(JobRow)
 SELECT JOB_COLUMNS, b.labels
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
 
@@ -150,6 +158,7 @@ WHERE e.parent_id = :parent_id AND e.held = 1 AND e.policy = BLOCK_PARENT AND c.
 -- name: children_page
 -- Get a page of a job's children, each with its result and, if it failed or was cancelled, its last error.
 -- params: parent_id int, after int, page small
+-- returns: ChildRow
 SELECT
     e.key, c.id, c.created_ms, c.queue_id, c.name, c.state, c.finish_reason, c.finish_message, r.data, r.content_type,
     c.custom_id, a.error_type, a.error_message, a.error_stack, a.error_details
@@ -162,21 +171,24 @@ WHERE e.parent_id = :parent_id AND e.child_id > :after ORDER BY e.child_id LIMIT
 -- name: newest_flows
 -- Get a page of flows, newest first.
 -- params: before int, page small
-SELECT f.root_id, j.queue_id, j.state, DUE_AT, coalesce(f.template, ''), j.created_ms
+-- returns: FlowRootRow
+SELECT f.root_id, j.queue_id, j.state, DUE_AT AS due_at, coalesce(f.template, '') AS template, j.created_ms
 FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
 WHERE f.root_id < :before ORDER BY f.root_id DESC LIMIT :page;
 
 -- name: newest_flows_of_template
 -- Get a page of a template's runs, newest first.
 -- params: before int, page small, template text
-SELECT f.root_id, j.queue_id, j.state, DUE_AT, f.template, j.created_ms
+-- returns: FlowRootRow
+SELECT f.root_id, j.queue_id, j.state, DUE_AT AS due_at, f.template, j.created_ms
 FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
 WHERE f.template = :template AND f.template IS NOT NULL AND f.root_id < :before ORDER BY f.root_id DESC LIMIT :page;
 
 -- name: template_runs_for_times
 -- Among a template's newest runs, list those for a range of times that have not failed or been cancelled.
 -- params: template text, page small, from_ms int, to_ms int
-SELECT checked.root_id, j.created_ms, j.queue_id, checked.run_time_ms, coalesce(checked.time_zone, '') FROM (
+-- returns: TemplateRunRow
+SELECT checked.root_id, j.created_ms, j.queue_id, checked.run_time_ms, coalesce(checked.time_zone, '') AS time_zone FROM (
     SELECT root_id, run_time_ms, time_zone FROM flows
     WHERE template = :template AND template IS NOT NULL ORDER BY root_id DESC LIMIT :page
 ) AS checked CROSS JOIN jobs AS j ON j.id = checked.root_id
@@ -186,11 +198,16 @@ AND j.state + 0 <= COMPLETED AND j.scheduler IS NULL;
 -- name: flow_run_time
 -- Get the time that a flow is for, or NULL if it has none of its own.
 -- params: root_id int
+-- returns: value?
 SELECT run_time_ms FROM flows WHERE root_id = :root_id;
 
 -- name: flow_source
 -- Get the inputs that a flow was started with. The time zone is empty if it is unknown.
 -- params: root_id int
-SELECT f.template, coalesce(f.parameters, ''), coalesce(f.defaults, ''), coalesce(f.template_version, ''),
-    f.run_time_ms, coalesce(f.time_zone, ''), coalesce(f.previous_time, ''), coalesce(f.previous_date, '')
+-- returns: FlowSourceRow
+-- not null: template, run_time_ms
+SELECT f.template, coalesce(f.parameters, '') AS parameters, coalesce(f.defaults, '') AS defaults,
+    coalesce(f.template_version, '') AS template_version,
+    f.run_time_ms, coalesce(f.time_zone, '') AS time_zone, coalesce(f.previous_time, '') AS previous_time,
+    coalesce(f.previous_date, '') AS previous_date
 FROM flows AS f WHERE f.root_id = :root_id AND coalesce(f.template, '') <> '';

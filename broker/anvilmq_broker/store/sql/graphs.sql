@@ -52,8 +52,9 @@ SELECT s.job_id, s.definition FROM rows CROSS JOIN graph_steps AS s ON s.job_id 
 -- name: dependency_outcomes
 -- Get the state of each step's dependencies, including those that were removed.
 -- each: id int
-SELECT d.step_id, s.job_id, s.name, s.optional, j.state, j.finish_reason,
-    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0), s.cleanup, s.decision
+-- returns: OutcomeRow
+SELECT d.step_id AS owner_id, s.job_id, s.name, s.optional, j.state, j.finish_reason,
+    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0) AS result_bytes, s.cleanup, s.decision
 FROM rows CROSS JOIN graph_dependencies AS d ON d.step_id = :id CROSS JOIN graph_steps AS s ON s.job_id = d.dependency_id
 LEFT JOIN jobs AS j ON j.id = s.job_id;
 
@@ -61,21 +62,23 @@ LEFT JOIN jobs AS j ON j.id = s.job_id;
 -- Get the state of each step of these graphs, and the number of a completed step that depends on it and is not a
 -- clean-up step.
 -- each: id int
-SELECT s.graph_id, s.job_id, s.name, s.optional, j.state, j.finish_reason,
-    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0), s.cleanup, s.decision,
+-- returns: StepOutcomeRow(OutcomeRow)
+SELECT s.graph_id AS owner_id, s.job_id, s.name, s.optional, j.state, j.finish_reason,
+    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0) AS result_bytes, s.cleanup, s.decision,
     (
         SELECT k.id FROM graph_dependencies AS d CROSS JOIN jobs AS k ON k.id = d.step_id
         WHERE d.dependency_id IN (s.job_id) AND k.state + 0 = COMPLETED AND k.traits & FLAG_CLEANUP = 0
         ORDER BY d.dependency_id LIMIT 1
-    )
+    ) AS completed_dependent
 FROM rows CROSS JOIN graph_steps AS s ON s.graph_id = :id LEFT JOIN jobs AS j ON j.id = s.job_id
 WHERE s.job_id <> s.graph_id;
 
 -- name: item_outcomes
 -- Get the state of each item of these steps.
 -- each: id int
-SELECT e.parent_id, j.id, e.key, 0, j.state, j.finish_reason,
-    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = j.id), 0), 0, NULL
+-- returns: OutcomeRow
+SELECT e.parent_id AS owner_id, j.id AS job_id, e.key AS name, 0 AS optional, j.state, j.finish_reason,
+    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = j.id), 0) AS result_bytes, 0 AS cleanup, NULL AS decision
 FROM rows CROSS JOIN edges AS e ON e.parent_id = :id CROSS JOIN jobs AS j ON j.id = e.child_id;
 
 -- name: held_items
@@ -88,12 +91,14 @@ ORDER BY e.child_id LIMIT :page;
 -- name: count_released_items
 -- Count the unfinished items that a loop has released.
 -- params: loop int
+-- returns: value
 SELECT count(*) FROM edges AS e CROSS JOIN jobs AS j ON j.id = e.child_id
 WHERE e.parent_id = :loop AND e.held = 1 AND (j.traits & FLAG_HELD = 0 OR j.started_at IS NOT NULL);
 
 -- name: count_failed_items
 -- Count the items of a loop that failed or were cancelled, but were not skipped.
 -- params: loop int
+-- returns: value
 SELECT count(*) FROM edges AS e CROSS JOIN jobs AS j ON j.id = e.child_id
 WHERE e.parent_id = :loop AND e.held = 0 AND j.state + 0 > COMPLETED AND j.finish_reason <> REASON_DEPENDENCY_FAILED;
 
@@ -148,6 +153,7 @@ SELECT s.job_id, s.info FROM rows CROSS JOIN graph_steps AS s ON s.job_id = :job
 
 -- name: export_graph_steps
 -- Export all steps.
+-- returns: tuples
 SELECT job_id, flow_id, graph_id, name, optional, cleanup, weight, info, definition, decision, cleanup_left_ms,
     cleanup_pause_left_ms
 FROM graph_steps ORDER BY job_id;

@@ -19,17 +19,19 @@ SELECT :queue_id, :group_id, 1, :state, :now_ms, :seq FROM rows WHERE true;
 -- Get the fields of domain.queues.groups.Group. The columns of `g` are NULL for a group that has no row.
 -- params: queue_id small
 -- each: group_id text
+-- returns: GroupRow
 SELECT
-    :group_id,
+    :group_id AS group_id,
     (
         SELECT count(*) FROM jobs INDEXED BY jobs_group_active
         WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
-    ),
+    ) AS active,
     (
         SELECT count(*) FROM jobs INDEXED BY jobs_group_suspended
         WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED
-    ),
-    h.id, coalesce(h.run_at, 0), coalesce(h.order_key, 0), q.id, q.ready_at, q.ready_seq,
+    ) AS suspended,
+    h.id AS head, coalesce(h.run_at, 0) AS head_run_at, coalesce(h.order_key, 0) AS head_order_key, q.id AS queued,
+    q.ready_at AS queued_at, q.ready_seq AS queued_seq,
     g.members, g.state, g.served_at, g.served_seq, g.paused_at, g.halted_at, g.limited_until,
     g.concurrency, g.rate_max, g.rate_window_ms, g.first_failed_at, g.rate_at, g.recent_starts
 FROM rows
@@ -44,6 +46,7 @@ LEFT JOIN jobs AS h ON h.id = (
 -- Get the suspended job of each group that is due first.
 -- params: queue_id small
 -- each: group_id text
+-- not null: group_id, order_key
 SELECT j.group_id, j.id, j.run_at, j.order_key FROM rows CROSS JOIN jobs AS j ON j.id = (
     SELECT m.id FROM jobs AS m INDEXED BY jobs_group_suspended
     WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED ORDER BY m.run_at, m.id LIMIT 1
@@ -53,6 +56,7 @@ SELECT j.group_id, j.id, j.run_at, j.order_key FROM rows CROSS JOIN jobs AS j ON
 -- Get the suspended job of each group that is first in the group's order.
 -- params: queue_id small
 -- each: group_id text
+-- not null: group_id, order_key
 SELECT j.group_id, j.id, j.run_at, j.order_key FROM rows CROSS JOIN jobs AS j ON j.id = (
     SELECT min(id + 0) FROM jobs INDEXED BY jobs_group_suspended
     WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_SUSPENDED AND order_key = (
@@ -81,7 +85,8 @@ UPDATE jobs SET ready_at = :ready_at, ready_seq = :ready_seq, solo = :solo FROM 
 -- Get the jobs that follow each group's next job, with the columns of `claim_heads`.
 -- params: queue_id small, depth small
 -- each: group_id text
-SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
+-- returns: DeliveryRow
+SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END AS data
 FROM rows CROSS JOIN jobs AS j ON j.id IN (
     SELECT m.id FROM jobs AS m WHERE m.queue_id = :queue_id AND m.group_id = :group_id AND GROUP_HEAD
     ORDER BY m.order_key, m.id LIMIT :depth OFFSET 1
@@ -95,8 +100,8 @@ UPDATE jobs SET solo = 0 WHERE id IN (SELECT :id FROM rows) AND solo = 1;
 -- name: save_groups
 -- Save the columns that change as jobs are added, started and finished. A start changes `served_seq`.
 -- params: queue_id small
--- rows: group_id text, members int, state small, served_at int, served_seq int, rate_at int, recent_starts blob
--- rows: expires_at int
+-- rows: group_id text, members int, state small, served_at int, served_seq int, rate_at int, recent_starts blob?
+-- rows: expires_at int?
 INSERT INTO groups (queue_id, group_id, members, state, served_at, served_seq, rate_at, recent_starts, expires_at)
 SELECT :queue_id, :group_id, :members, :state, :served_at, :served_seq, :rate_at, :recent_starts, :expires_at
 FROM rows WHERE true
@@ -139,8 +144,8 @@ RETURNING group_id;
 
 -- name: save_group_controls
 -- Save the columns that clients control. `halted_by` is ignored once `halted_at` is NULL.
--- params: queue_id small, group_id text, paused_at int, halted_at int, limited_until int, concurrency small
--- params: rate_max int, rate_window_ms int
+-- params: queue_id small, group_id text, paused_at int?, halted_at int?, limited_until int?, concurrency small?
+-- params: rate_max int?, rate_window_ms int?
 INSERT INTO groups (queue_id, group_id, paused_at, limited_until, concurrency, rate_max, rate_window_ms)
 VALUES (:queue_id, :group_id, :paused_at, :limited_until, :concurrency, :rate_max, :rate_window_ms)
 ON CONFLICT (queue_id, group_id) DO UPDATE SET
@@ -173,7 +178,8 @@ ON CONFLICT (queue_id, group_id) DO UPDATE SET
 -- name: group_failures
 -- Get the fields of overtaken_jobs._Failures for the groups that have a row.
 -- rows: queue_id small, group_id text
-SELECT g.queue_id, g.group_id, g.concurrency, CASE WHEN g.halted_at IS NOT NULL THEN g.halted_by END, g.first_failed,
+-- returns: GroupFailuresRow
+SELECT g.queue_id, g.group_id, g.concurrency, CASE WHEN g.halted_at IS NOT NULL THEN g.halted_by END AS halted_by, g.first_failed,
     g.first_failed_at, g.previous_failed
 FROM rows CROSS JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id;
 
@@ -211,11 +217,13 @@ SELECT group_id, state FROM groups WHERE queue_id = :queue_id AND group_id >= :f
 -- name: job_created_ms
 -- Get the creation time of a job, which is part of its public ID.
 -- params: id int
+-- returns: value
 SELECT created_ms FROM jobs WHERE id = :id;
 
 -- name: group_active_job
 -- Get a group's oldest active job. Adding 0 keeps PostgreSQL from scanning the jobs in ID order.
 -- params: queue_id small, group_id text
+-- not null: worker_id, started_at
 SELECT id, created_ms, worker_id, started_at FROM jobs WHERE id = (
     SELECT min(id + 0) FROM jobs INDEXED BY jobs_group_active
     WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
@@ -224,11 +232,13 @@ SELECT id, created_ms, worker_id, started_at FROM jobs WHERE id = (
 -- name: group_halted_by
 -- Get the job whose failure halted a group.
 -- params: queue_id small, group_id text
+-- not null: halted_by, halted_by_created_ms
 SELECT halted_by, halted_by_created_ms FROM groups WHERE queue_id = :queue_id AND group_id = :group_id;
 
 -- name: group_members_before
 -- Count the jobs ahead of a position in a group, up to a limit.
 -- params: queue_id small, group_id text, order_key int, id int, max_rows small
+-- returns: value
 SELECT count(*) FROM (
     SELECT 1 FROM jobs
     WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_HEAD AND (order_key, id) < (:order_key, :id)
@@ -248,6 +258,7 @@ SELECT id, total FROM group_counts WHERE id > 0 ORDER BY id;
 
 -- name: export_groups
 -- Export all groups.
+-- returns: tuples
 SELECT
     queue_id, group_id, members, state, served_at, served_seq, recent_starts, rate_at, paused_at, halted_at, halted_by,
     limited_until, concurrency, rate_max, rate_window_ms, expires_at, first_failed, first_failed_at, previous_failed
@@ -298,6 +309,7 @@ END;
 -- name: awaited_groups
 -- List the groups in which the calls of each group's holder have jobs that are not running. `tag` is passed through.
 -- rows: queue_id small, group_id text, tag small
+-- not null: group_id
 WITH RECURSIVE reached (id, tag) AS (
     SELECT c.child_id, g.tag FROM (SELECT :queue_id AS queue_id, :group_id AS group_id, :tag AS tag FROM rows) AS g
     CROSS JOIN checkpoints AS c ON c.job_id = GROUP_HOLDER WHERE c.kind + 0 = KIND_CALL
@@ -312,7 +324,10 @@ WHERE j.group_id || '' IS NOT NULL AND j.state + 0 IN (WAITING, DELAYED, WAITING
 -- Among the oldest jobs of each queue and state, find the first that is due but behind a busy or delayed group.
 -- params: now_ms int, max_rows small, busy small, delayed small
 -- rows: queue_id small, state small
-SELECT g.queue_id, g.group_id, g.run_at, g.order_key, h.id, h.created_ms FROM rows CROSS JOIN jobs AS g ON g.id = (
+-- returns: GroupWaitRow
+-- not null: group_id, order_key
+SELECT g.queue_id, g.group_id, g.run_at, g.order_key, h.id AS holder_id, h.created_ms AS holder_created_ms
+FROM rows CROSS JOIN jobs AS g ON g.id = (
     SELECT min(j.id + 0) FROM (
         SELECT id, queue_id, group_id, run_at, order_key, ready_at, traits FROM jobs INDEXED BY jobs_by_state
         WHERE queue_id IN (:queue_id) AND state = :state ORDER BY queue_id, id LIMIT :max_rows
@@ -325,7 +340,9 @@ SELECT g.queue_id, g.group_id, g.run_at, g.order_key, h.id, h.created_ms FROM ro
 -- For each busy or delayed group, find the oldest of its next jobs that is due but cannot start.
 -- params: now_ms int, max_groups small, members small, busy small, delayed small
 -- each: queue_id small
-SELECT g.queue_id, g.group_id, w.run_at, w.order_key, h.id, h.created_ms
+-- returns: GroupWaitRow
+-- not null: order_key
+SELECT g.queue_id, g.group_id, w.run_at, w.order_key, h.id AS holder_id, h.created_ms AS holder_created_ms
 FROM rows CROSS JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id IN LATERAL (
     SELECT s.group_id FROM groups AS s WHERE s.queue_id IN (:queue_id) ORDER BY s.queue_id, s.group_id LIMIT :max_groups
 ) CROSS JOIN jobs AS w ON w.id = (

@@ -1,5 +1,6 @@
 -- name: get_store_id
 -- Get the identity of the data.
+-- returns: value?
 SELECT value FROM meta WHERE key = 'store_id';
 
 -- name: set_store_id
@@ -13,6 +14,7 @@ DELETE FROM meta WHERE key = 'store_id';
 
 -- name: get_restore_origin
 -- Get the record of the restore that created the data.
+-- returns: value?
 SELECT value FROM meta WHERE key = 'restore_origin';
 
 -- name: set_restore_origin

@@ -39,7 +39,9 @@ AND graph_completed_at = 0 AND finished_at < :finished_before ORDER BY finished_
 -- name: kept_completed_sizes
 -- List a queue's completed jobs that are kept for graphs, each after the size of its payload and result.
 -- params: queue_id small, page small
-SELECT STORED_BYTES, PRUNING_COLUMNS FROM jobs
+-- returns: SizedPruningRow(PruningRow)
+-- not null: stored_bytes
+SELECT PRUNING_COLUMNS, STORED_BYTES AS stored_bytes FROM jobs
 WHERE queue_id = :queue_id AND state = COMPLETED AND graph_completed_at IS NOT NULL
 ORDER BY graph_completed_at, finished_at LIMIT :page;
 

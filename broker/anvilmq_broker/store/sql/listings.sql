@@ -26,7 +26,7 @@ SELECT (
 
 -- name: count_jobs_of_other_priorities
 -- For each queue, count the jobs of the ready queue below and above one priority, each up to a limit.
--- params: priority small, max_rows small
+-- params: priority small?, max_rows small
 -- each: queue_id small
 SELECT q.queue_id, (
     SELECT count(*) FROM (
@@ -44,7 +44,7 @@ SELECT q.queue_id, (
 
 -- name: count_ready_jobs_of_priority
 -- For each queue, count the jobs with one priority that are ready to start, up to a limit.
--- params: priority small, now_ms int, max_rows small
+-- params: priority small?, now_ms int, max_rows small
 -- each: queue_id small
 SELECT q.queue_id, (
     SELECT count(*) FROM (
@@ -56,7 +56,7 @@ SELECT q.queue_id, (
 
 -- name: list_ready_jobs_of_priority
 -- Join the IDs of the jobs that count_ready_jobs_of_priority counts, except for those that are stored as delayed.
--- params: priority small, now_ms int, max_rows small
+-- params: priority small?, now_ms int, max_rows small
 -- each: queue_id small
 SELECT (
     SELECT group_concat(id) FROM (
@@ -70,13 +70,15 @@ SELECT (
 -- Get the columns that a search needs, by job ID.
 -- params: max_payload_bytes int
 -- each: id int
+-- returns: SearchedRow
 SELECT SEARCHED_COLUMNS
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
 
 -- name: search_jobs
 -- Like get_searched_columns, as rows with the joined text of many jobs.
--- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
+-- params: first_label blob?, last_label blob?, name text?, worker_id text?, error text?, has_search small, may_be_in_id small, max_payload_bytes int
 -- each: id int
+-- returns: JoinedPageRow
 SELECT JOINED_COLUMNS FROM (
     SELECT SIEVED_COLUMNS
     FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id
@@ -85,7 +87,8 @@ SELECT JOINED_COLUMNS FROM (
 -- name: search_newest_jobs
 -- Like newest_jobs, as one row with the joined text of all jobs. With a LIMIT around the join, SQLite would copy each row.
 -- params: before int, page small
--- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
+-- params: first_label blob?, last_label blob?, name text?, worker_id text?, error text?, has_search small, may_be_in_id small, max_payload_bytes int
+-- returns: JoinedPageRow
 SELECT JOINED_COLUMNS FROM (
     SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
@@ -96,7 +99,8 @@ SELECT JOINED_COLUMNS FROM (
 -- name: search_oldest_jobs
 -- Like oldest_jobs, as one row with the joined text of all jobs.
 -- params: after int, page small
--- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
+-- params: first_label blob?, last_label blob?, name text?, worker_id text?, error text?, has_search small, may_be_in_id small, max_payload_bytes int
+-- returns: JoinedPageRow
 SELECT JOINED_COLUMNS FROM (
     SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
@@ -107,7 +111,8 @@ SELECT JOINED_COLUMNS FROM (
 -- name: search_newest_jobs_in_state
 -- Like newest_jobs_in_state, as one row with the joined text of all jobs.
 -- params: queue_id small, state small, before int, page small
--- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
+-- params: first_label blob?, last_label blob?, name text?, worker_id text?, error text?, has_search small, may_be_in_id small, max_payload_bytes int
+-- returns: JoinedPageRow
 SELECT JOINED_COLUMNS FROM (
     SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
@@ -117,7 +122,8 @@ SELECT JOINED_COLUMNS FROM (
 -- name: search_oldest_jobs_in_state
 -- Like oldest_jobs_in_state, as one row with the joined text of all jobs.
 -- params: queue_id small, state small, after int, page small
--- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
+-- params: first_label blob?, last_label blob?, name text?, worker_id text?, error text?, has_search small, may_be_in_id small, max_payload_bytes int
+-- returns: JoinedPageRow
 SELECT JOINED_COLUMNS FROM (
     SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
@@ -127,7 +133,8 @@ SELECT JOINED_COLUMNS FROM (
 -- name: search_newest_jobs_of_flow
 -- Like newest_jobs_of_flow, as one row with the joined text of all jobs.
 -- params: flow_id int, before int, page small
--- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
+-- params: first_label blob?, last_label blob?, name text?, worker_id text?, error text?, has_search small, may_be_in_id small, max_payload_bytes int
+-- returns: JoinedPageRow
 SELECT JOINED_COLUMNS FROM (
     SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
@@ -137,7 +144,8 @@ SELECT JOINED_COLUMNS FROM (
 -- name: search_oldest_jobs_of_flow
 -- Like oldest_jobs_of_flow, as one row with the joined text of all jobs.
 -- params: flow_id int, after int, page small
--- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
+-- params: first_label blob?, last_label blob?, name text?, worker_id text?, error text?, has_search small, may_be_in_id small, max_payload_bytes int
+-- returns: JoinedPageRow
 SELECT JOINED_COLUMNS FROM (
     SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id

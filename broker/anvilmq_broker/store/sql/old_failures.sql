@@ -47,14 +47,17 @@ SELECT job_id, size FROM old_failures WHERE finished_at >= 0 ORDER BY finished_a
 -- name: pruning_rows
 -- Get what a pruning pass needs to know about the given finished jobs.
 -- each: id int
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs WHERE id IN (SELECT :id FROM rows);
 
 -- name: count_old_failure_bytes
 -- Add up the sizes of the old failures at startup.
+-- returns: value
 SELECT CAST(coalesce(sum(size), 0) AS bigint) FROM old_failures;
 
 -- name: get_deleted_failures
 -- Get the record of the old failures that were deleted for space.
+-- returns: value?
 SELECT value FROM meta WHERE key = 'deleted_failures';
 
 -- name: set_deleted_failures

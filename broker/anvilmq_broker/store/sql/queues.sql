@@ -1,16 +1,18 @@
 -- name: all_queues
 -- Load the queues at startup. Stored revisions start at 0, which the API reserves for "any revision".
 -- A max_completed of -1 is unset.
+-- returns: QueueRow
 SELECT
-    id, name, revision + 1, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
-    group_rate_window_ms, group_failure_policy, ordering_delay_ms, defaults, nullif(max_completed, -1), max_failed,
+    id, name, revision + 1 AS revision, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
+    group_rate_window_ms, group_failure_policy, ordering_delay_ms, defaults, nullif(max_completed, -1) AS max_completed,
+    max_failed,
     max_jobs, paused_at, paused_reason, declared_pause_at, limited_until, owner, obliterated,
     dead_letter_queue, dead_letter_job, rate_strict, recent_starts, dead_letter_expired, is_released
 FROM queues ORDER BY id;
 
 -- name: save_queue
 -- Store a queue's settings, pauses, rate limit state and owner.
--- params: id small, revision int, max_active int, rate_max int, rate_window_ms int, group_concurrency int, group_rate_max int, group_rate_window_ms int, group_failure_policy small, ordering_delay_ms int, defaults blob, max_completed int, max_failed int, max_jobs int, paused_at int, paused_reason text, declared_pause_at int, limited_until int, owner blob, obliterated small, dead_letter_queue text, dead_letter_job text, rate_strict small, recent_starts blob, dead_letter_expired small, is_released small
+-- params: id small, revision int, max_active int, rate_max int, rate_window_ms int, group_concurrency int, group_rate_max int, group_rate_window_ms int, group_failure_policy small, ordering_delay_ms int, defaults blob, max_completed int, max_failed int, max_jobs int, paused_at int?, paused_reason text, declared_pause_at int?, limited_until int, owner blob?, obliterated small, dead_letter_queue text, dead_letter_job text, rate_strict small, recent_starts blob?, dead_letter_expired small, is_released small
 UPDATE queues SET
     revision = :revision - 1, max_active = :max_active, rate_max = :rate_max, rate_window_ms = :rate_window_ms,
     group_concurrency = :group_concurrency, group_rate_max = :group_rate_max,
@@ -25,7 +27,7 @@ WHERE id = :id;
 
 -- name: save_recent_starts
 -- Store a queue's recent starts with each claim, so that a restart does not reset them.
--- params: id small, recent_starts blob
+-- params: id small, recent_starts blob?
 UPDATE queues SET recent_starts = :recent_starts WHERE id = :id;
 
 -- name: count_due_delayed_jobs

@@ -60,6 +60,7 @@ SELECT bucket, due FROM reached;
 -- name: due_before
 -- Count the ready jobs ahead of a position at one priority, up to a limit.
 -- params: queue_id small, priority small, ready_at int, ready_seq int, now_ms int, max_rows small
+-- returns: value
 SELECT count(*) FROM (
     SELECT 1 FROM jobs
     WHERE queue_id = :queue_id AND priority = :priority AND ready_at IS NOT NULL AND ready_at <= :now_ms

@@ -1,12 +1,14 @@
 -- name: get_receipt
 -- Get the receipt for one key.
 -- params: queue_id small, name text, key text
-SELECT singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
+-- returns: ReceiptRow
+SELECT queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
 WHERE queue_id = :queue_id AND name = :name AND key = :key;
 
 -- name: get_receipts
 -- Get the receipts for several keys.
 -- rows: queue_id small, name text, key text
+-- returns: ReceiptRow
 SELECT r.queue_id, r.name, r.key, r.singleton, r.job_id, r.job_created_ms, r.digest, r.created_ms, r.expires_at
 FROM rows CROSS JOIN receipts AS r
 WHERE r.queue_id = :queue_id AND r.name = :name AND r.key = :key;
@@ -62,14 +64,16 @@ DELETE FROM receipts WHERE rowid IN (
 -- name: list_receipts
 -- Get a page of a queue's live receipts, ordered by job name and key.
 -- params: queue_id small, after_name text, after_key text, now_ms int, page small
-SELECT name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
+-- returns: ReceiptRow
+SELECT queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
 WHERE queue_id = :queue_id AND (name, key) > (:after_name, :after_key) AND (expires_at IS NULL OR expires_at > :now_ms)
 ORDER BY name, key LIMIT :page;
 
 -- name: list_receipts_of_name
 -- Get a page of the live receipts for one job name, within a range of keys.
 -- params: queue_id small, name text, after_key text, from_key text, below_key text, now_ms int, page small
-SELECT name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
+-- returns: ReceiptRow
+SELECT queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
 WHERE queue_id = :queue_id AND name = :name AND key > :after_key AND key >= :from_key AND key < :below_key
 AND (expires_at IS NULL OR expires_at > :now_ms)
 ORDER BY key LIMIT :page;

@@ -70,4 +70,5 @@ WHERE job_id IN (SELECT :job_id FROM rows);
 
 -- name: export_removed_jobs
 -- Export what remains of deleted jobs.
+-- returns: tuples
 SELECT job_id, last_event, custom_id, finished_at, content_type, result, result_expires_at FROM removed_jobs ORDER BY job_id;

@@ -6,6 +6,7 @@ UPDATE schedulers SET repair = :repair WHERE id = :id;
 -- name: first_marked_ticks
 -- Get the oldest records that a scheduler's repair has marked.
 -- params: scheduler_id int, page small
+-- returns: TickRow
 SELECT TICK_COLUMNS FROM ticks AS t INDEXED BY ticks_marked WHERE t.scheduler_id = :scheduler_id AND t.waits = 1
 ORDER BY t.tick_ms LIMIT :page;
 

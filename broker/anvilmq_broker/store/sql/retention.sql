@@ -1,6 +1,7 @@
 -- name: finished_before
 -- List the jobs in one queue and state that finished before a given time, oldest first.
 -- params: queue_id small, state small, finished_before int, page small
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs
 WHERE queue_id = :queue_id AND state = :state AND finished_at < :finished_before
 AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
@@ -9,6 +10,7 @@ ORDER BY finished_at, id LIMIT :page;
 -- name: oldest_finished
 -- List the oldest finished jobs in one queue and state, to enforce a count limit.
 -- params: queue_id small, state small, page small
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs
 WHERE queue_id = :queue_id AND state = :state AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
 ORDER BY finished_at, id LIMIT :page;
@@ -16,7 +18,9 @@ ORDER BY finished_at, id LIMIT :page;
 -- name: oldest_completed_sizes
 -- List a queue's oldest completed jobs, each after its finish time and the size of its payload and result.
 -- params: queue_id small, page small
-SELECT finished_at, STORED_BYTES, PRUNING_COLUMNS FROM jobs
+-- returns: DatedPruningRow(PruningRow)
+-- not null: stored_bytes
+SELECT PRUNING_COLUMNS, finished_at, STORED_BYTES AS stored_bytes FROM jobs
 WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
 ORDER BY finished_at, id LIMIT :page;
 
@@ -24,7 +28,8 @@ ORDER BY finished_at, id LIMIT :page;
 -- List the finish times, numbers and sizes of a queue's completed jobs after a position, in the order of completion.
 -- A job with a retention count has a limit of its own.
 -- params: queue_id small, at_ms int, after int, finished_before int, page small
-SELECT finished_at, id, CASE WHEN keep_completed IS NULL THEN CAST(ALL_STORED_BYTES AS bigint) ELSE 0 END FROM jobs
+-- not null: size
+SELECT finished_at, id, CASE WHEN keep_completed IS NULL THEN CAST(ALL_STORED_BYTES AS bigint) ELSE 0 END AS size FROM jobs
 WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
 AND finished_at >= :at_ms AND (finished_at > :at_ms OR id > :after) AND finished_at < :finished_before
 ORDER BY finished_at, id LIMIT :page;
@@ -32,6 +37,7 @@ ORDER BY finished_at, id LIMIT :page;
 -- name: completed_up_to
 -- List a queue's oldest completed jobs, up to a position in the order of completion.
 -- params: queue_id small, at_ms int, last int, page small
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs
 WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
 AND finished_at <= :at_ms AND (finished_at < :at_ms OR id <= :last)
@@ -40,6 +46,7 @@ ORDER BY finished_at, id LIMIT :page;
 -- name: past_own_retention
 -- List the finished jobs whose own retention has expired.
 -- params: now_ms int, page small
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs
 WHERE prune_at IS NOT NULL AND pinned = 0 AND prune_at <= :now_ms ORDER BY prune_at, id LIMIT :page;
 
@@ -47,6 +54,7 @@ WHERE prune_at IS NOT NULL AND pinned = 0 AND prune_at <= :now_ms ORDER BY prune
 -- List the finished jobs that have a retention count and are not among the newest `kept` such jobs.
 -- The flows in a scheduler's history are exempt. Unless there are any, the skipped jobs are read only from the index.
 -- params: queue_id small, state small, kept small, page small
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs WHERE id IN (
     SELECT k.id FROM jobs AS k INDEXED BY jobs_retention_count
     WHERE k.queue_id = :queue_id AND k.state = :state AND (
@@ -60,6 +68,7 @@ SELECT PRUNING_COLUMNS FROM jobs WHERE id IN (
 -- name: beyond_run_history
 -- Like `beyond_retention_count`, for the flows in one scheduler's history.
 -- params: queue_id small, state small, scheduler text, kept small, page small
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs WHERE id IN (
     SELECT k.id FROM jobs AS k INDEXED BY jobs_retention_count
     WHERE k.queue_id = :queue_id AND k.state = :state AND k.scheduler = :scheduler AND k.retain_completed_ms = HISTORY_MS
@@ -87,11 +96,12 @@ AND retain_completed_ms = HISTORY_MS;
 -- Select the given jobs whose own retention has expired.
 -- params: now_ms int
 -- each: id int
+-- returns: PruningRow
 SELECT PRUNING_COLUMNS FROM jobs WHERE id IN (SELECT :id FROM rows) AND pinned + 0 = 0 AND prune_at + 0 <= :now_ms;
 
 -- name: set_retention
 -- Give jobs that have just finished in a state their worker's retention, unless they have their own for that state.
--- params: state small, retain_ms int, kept small, prune_after_ms int
+-- params: state small, retain_ms int?, kept small?, prune_after_ms int?
 -- each: id int
 UPDATE jobs SET
     retain_completed_ms = CASE WHEN state = COMPLETED THEN :retain_ms ELSE retain_completed_ms END,
@@ -226,16 +236,17 @@ SELECT k.key, (
 -- name: oldest_kept
 -- Get the oldest timestamp of each kind of row that expires independently of queue retention, the first event
 -- number, and the first of each kind of row that deleted jobs leave behind.
+-- returns: OldestRow
 SELECT
-    (SELECT min(expires_at) FROM groups WHERE expires_at IS NOT NULL),
-    (SELECT min(prune_at) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0),
-    (SELECT min(expires_at) FROM receipts WHERE expires_at IS NOT NULL),
-    (SELECT min(expires_at) FROM dedup WHERE expires_at IS NOT NULL),
-    (SELECT min(result_expires_at) FROM removed_jobs WHERE result_expires_at IS NOT NULL),
-    (SELECT min(at_ms) FROM events),
-    (SELECT min(fired_at) FROM ticks WHERE is_old = 0),
-    (SELECT min(at_ms) FROM triggers),
-    (SELECT min(used_at) FROM producers),
-    (SELECT min(first) FROM events),
-    (SELECT min(last_event) FROM removed_jobs),
-    (SELECT min(job_id) FROM discarded_jobs);
+    (SELECT min(expires_at) FROM groups WHERE expires_at IS NOT NULL) AS group_ms,
+    (SELECT min(prune_at) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0) AS job_ms,
+    (SELECT min(expires_at) FROM receipts WHERE expires_at IS NOT NULL) AS receipt_ms,
+    (SELECT min(expires_at) FROM dedup WHERE expires_at IS NOT NULL) AS reservation_ms,
+    (SELECT min(result_expires_at) FROM removed_jobs WHERE result_expires_at IS NOT NULL) AS result_ms,
+    (SELECT min(at_ms) FROM events) AS event_ms,
+    (SELECT min(fired_at) FROM ticks WHERE is_old = 0) AS tick_ms,
+    (SELECT min(at_ms) FROM triggers) AS trigger_ms,
+    (SELECT min(used_at) FROM producers) AS producer_ms,
+    (SELECT min(first) FROM events) AS first_event,
+    (SELECT min(last_event) FROM removed_jobs) AS removed_event,
+    (SELECT min(job_id) FROM discarded_jobs) AS discarded_job;

@@ -1,17 +1,20 @@
 -- name: list_run_records
 -- Get a page of a namespace's records.
 -- params: namespace text, after text, page small
+-- returns: RunRecordRow
 SELECT RUN_RECORD_COLUMNS FROM run_records AS r WHERE r.namespace = :namespace AND r.name > :after ORDER BY r.name LIMIT :page;
 
 -- name: list_run_records_not_kept
 -- Get a page of a namespace's records that end with their FlowRuns.
 -- params: namespace text, after text, page small
+-- returns: RunRecordRow
 SELECT RUN_RECORD_COLUMNS FROM run_records AS r INDEXED BY run_records_not_kept
 WHERE r.namespace = :namespace AND r.name > :after AND r.is_kept = 0 ORDER BY r.name LIMIT :page;
 
 -- name: get_run_records
 -- Get the records of these FlowRuns.
 -- rows: namespace text, name text
+-- returns: RunRecordRow
 SELECT RUN_RECORD_COLUMNS FROM rows CROSS JOIN run_records AS r WHERE r.namespace = :namespace AND r.name = :name;
 
 -- name: put_run_records

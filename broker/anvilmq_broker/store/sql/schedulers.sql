@@ -1,6 +1,7 @@
 -- name: get_scheduler
 -- Load a scheduler by name.
 -- params: name text
+-- returns: SchedulerRow
 SELECT SCHEDULER_COLUMNS
 FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.name = :name;
@@ -8,22 +9,25 @@ WHERE s.name = :name;
 -- name: get_due_schedulers
 -- Load schedulers by UID, each after the last tick that has a record, and the end of its wait for a resource.
 -- rows: uid text
-SELECT (
+-- returns: DueSchedulerRow(SchedulerRow)
+SELECT SCHEDULER_COLUMNS, (
     SELECT coalesce(t.last_ms, t.tick_ms) FROM ticks AS t WHERE t.scheduler_id = s.id ORDER BY t.tick_ms DESC LIMIT 1
-), s.waited_until_ms, SCHEDULER_COLUMNS
+) AS last_recorded_ms, s.waited_until_ms
 FROM rows CROSS JOIN schedulers AS s ON s.uid = :uid CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id;
 
 -- name: schedulers_after
 -- Get a page of schedulers, ordered by UID.
 -- params: after text, page small
+-- returns: SchedulerRow
 SELECT SCHEDULER_COLUMNS
 FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.uid > :after ORDER BY s.uid LIMIT :page;
 
 -- name: all_due
--- Load a page of the schedulers at startup, each after its timer.
+-- Load a page of the schedulers at startup, each with its timer.
 -- params: after int, page small
-SELECT s.due_ms, SCHEDULER_COLUMNS
+-- returns: SchedulerTimerRow(SchedulerRow)
+SELECT SCHEDULER_COLUMNS, s.due_ms
 FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id WHERE s.id > :after ORDER BY s.id LIMIT :page;
 
 -- name: scheduler_sizes
@@ -35,12 +39,13 @@ FROM rows CROSS JOIN schedulers AS s ON s.uid = :uid CROSS JOIN scheduler_specs 
 -- name: insert_scheduler
 -- Create a scheduler. `save_schedulers` then fills in its state.
 -- params: uid text, name text, now_ms int
+-- returns: value
 INSERT INTO schedulers (uid, name, anchor_ms, created_ms, updated_ms) VALUES (:uid, :name, :now_ms, :now_ms, :now_ms)
 RETURNING id;
 
 -- name: put_scheduler_spec
 -- Store a scheduler's spec and owner.
--- params: scheduler_id int, name text, content_hash text, owner_kind text, owner_namespace text, owner_name text, owner blob
+-- params: scheduler_id int, name text, content_hash text, owner_kind text?, owner_namespace text?, owner_name text?, owner blob?
 -- params: spec blob
 INSERT INTO scheduler_specs (scheduler_id, name, content_hash, owner_kind, owner_namespace, owner_name, owner, spec)
 VALUES (:scheduler_id, :name, :content_hash, :owner_kind, :owner_namespace, :owner_name, :owner, :spec)
@@ -60,7 +65,7 @@ UPDATE schedulers SET waited_until_ms = :now_ms WHERE id = :id;
 
 -- name: set_scheduler_target
 -- Copy a scheduler's queue or template, and its `after`, from its spec. They are indexed, so a tick does not write them.
--- params: id int, queue text, template text, runs_after text
+-- params: id int, queue text?, template text?, runs_after text?
 UPDATE schedulers SET queue = :queue, template = :template, runs_after = :runs_after WHERE id = :id;
 
 -- name: list_dependents
@@ -71,9 +76,9 @@ WHERE runs_after IS NOT NULL AND instr(runs_after, :spaced_name) > 0 ORDER BY na
 
 -- name: save_schedulers
 -- Save the tick times and counters of schedulers. Suspending or rescheduling one forgets the run that it still owes.
--- rows: id int, suspended small, anchor_ms int, next_tick int, due_ms int, last_tick int, last_job_id int
--- rows: last_job_created_ms int, run_count int, skipped_count int, missed_count int, problem_reason text
--- rows: problem_message text, updated_ms int, last_is_flow small, overdue_after_ms int, first_unfired int
+-- rows: id int, suspended small, anchor_ms int, next_tick int?, due_ms int?, last_tick int?, last_job_id int?
+-- rows: last_job_created_ms int?, run_count int, skipped_count int, missed_count int, problem_reason text?
+-- rows: problem_message text?, updated_ms int, last_is_flow small, overdue_after_ms int, first_unfired int?
 UPDATE schedulers SET
     suspended = :suspended, anchor_ms = :anchor_ms, next_tick = :next_tick, due_ms = :due_ms, last_tick = :last_tick,
     last_job_id = :last_job_id, last_job_created_ms = :last_job_created_ms, run_count = :run_count,
@@ -90,6 +95,7 @@ FROM rows WHERE schedulers.id = :id;
 -- name: schedulers_of_queue
 -- Get the first schedulers whose job is in a queue.
 -- params: queue text, page small
+-- returns: SchedulerRow
 SELECT SCHEDULER_COLUMNS
 FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.queue = :queue AND s.queue IS NOT NULL ORDER BY s.name LIMIT :page;
@@ -97,6 +103,7 @@ WHERE s.queue = :queue AND s.queue IS NOT NULL ORDER BY s.name LIMIT :page;
 -- name: owned_scheduler_of_queue
 -- Get a scheduler that has an owner and whose job is in a queue.
 -- params: queue text
+-- returns: SchedulerRow
 SELECT SCHEDULER_COLUMNS
 FROM schedulers AS s CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.queue = :queue AND s.queue IS NOT NULL AND c.owner IS NOT NULL ORDER BY s.name LIMIT 1;
@@ -109,6 +116,7 @@ DELETE FROM schedulers WHERE id = :id;
 -- name: open_runs
 -- List the unfinished jobs of these schedulers.
 -- rows: scheduler_id int
+-- returns: OpenJobRow
 SELECT OPEN_JOB_COLUMNS
 FROM rows CROSS JOIN schedulers AS s ON s.id = :scheduler_id CROSS JOIN jobs AS j ON j.scheduler_id = s.id
 LEFT JOIN tick_runs AS l ON l.job_id = coalesce(j.flow_id, j.id)
@@ -117,6 +125,7 @@ WHERE j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITI
 -- name: open_run
 -- Do the same for one run, which may be a retried backfill.
 -- params: scheduler_id int, root_id int
+-- returns: OpenJobRow
 SELECT OPEN_JOB_COLUMNS FROM schedulers AS s CROSS JOIN jobs AS j ON j.id = :root_id
 LEFT JOIN tick_runs AS l ON l.job_id = :root_id WHERE s.id = :scheduler_id AND j.flow_id IS NULL AND j.state + 0 < COMPLETED
 UNION ALL
@@ -169,28 +178,33 @@ ON CONFLICT (scheduler_id, run_key) DO UPDATE SET
 -- name: list_scheduler_names
 -- Get a page of scheduler names, targets and sizes, within a range of names.
 -- params: after text, from_name text, below_name text, page small
-SELECT s.name, s.queue, s.template, (SELECT length(c.spec) FROM scheduler_specs AS c WHERE c.scheduler_id = s.id)
+-- not null: spec_bytes
+SELECT s.name, s.queue, s.template, (SELECT length(c.spec) FROM scheduler_specs AS c WHERE c.scheduler_id = s.id) AS spec_bytes
 FROM schedulers AS s WHERE s.name > :after AND s.name >= :from_name AND s.name < :below_name ORDER BY s.name LIMIT :page;
 
 -- name: get_listed_schedulers
 -- Load schedulers by name, each after the state and due time of its last run.
 -- rows: name text
-SELECT j.state, DUE_AT, SCHEDULER_COLUMNS
+-- returns: ListedSchedulerRow(SchedulerRow)
+SELECT SCHEDULER_COLUMNS, j.state AS last_run_state, DUE_AT AS last_run_due_at
 FROM rows CROSS JOIN schedulers AS s ON s.name = :name CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 LEFT JOIN jobs AS j ON j.id = s.last_job_id AND j.created_ms = s.last_job_created_ms;
 
 -- name: list_scheduler_ticks
 -- Get a page of schedulers with their next ticks and the states of their last runs.
 -- params: after text, page small
-SELECT s.name, s.queue, s.template, FIRST_UNFIRED, j.state, DUE_AT
+-- returns: SchedulerTickRow
+SELECT s.name, s.queue, s.template, FIRST_UNFIRED AS next_tick_ms, j.state AS last_run_state, DUE_AT AS last_run_due_at
 FROM schedulers AS s LEFT JOIN jobs AS j ON j.id = s.last_job_id AND j.created_ms = s.last_job_created_ms
 WHERE s.name > :after ORDER BY s.name LIMIT :page;
 
 -- name: list_owned
 -- Get a page of the schedulers that have an owner.
 -- params: kind text, namespace text, owner_name text, name text, page small
+-- returns: OwnedSchedulerRow
+-- not null: owner_namespace, owner_name, owner
 SELECT
-    c.owner_kind, c.owner_namespace, c.owner_name, c.name, c.owner, FIRST_UNFIRED, s.last_tick, s.last_job_id,
+    c.owner_kind, c.owner_namespace, c.owner_name, c.name, c.owner, FIRST_UNFIRED AS next_tick_ms, s.last_tick, s.last_job_id,
     s.last_job_created_ms, s.problem_reason, s.problem_message, s.last_is_flow
 FROM scheduler_specs AS c CROSS JOIN schedulers AS s ON s.id = c.scheduler_id
 WHERE c.owner_kind IS NOT NULL

@@ -1,5 +1,6 @@
 -- name: oldest_event_number
 -- Get the number of the oldest event.
+-- returns: value
 SELECT min(first) FROM events;
 
 -- name: skip_receipts
@@ -11,14 +12,17 @@ ORDER BY queue_id, name, key LIMIT 1 OFFSET :distance;
 -- name: count_receipts_from
 -- Count the receipts from a key onwards, after `skip_receipts` has shown that few remain.
 -- params: queue_id small, name text, key text
+-- returns: value
 SELECT count(*) FROM receipts WHERE (queue_id, name, key) >= (:queue_id, :name, :key);
 
 -- name: get_lost_writes
 -- Get the record of the last time that the database lost committed batches.
+-- returns: value?
 SELECT value FROM meta WHERE key = 'lost_writes';
 
 -- name: get_restore_hold
 -- Get the time at which a restore put the broker on hold.
+-- returns: value?
 SELECT value FROM meta WHERE key = 'restore_hold';
 
 -- name: set_restore_hold

@@ -1,23 +1,26 @@
 -- name: get_template
 -- Load a template by name.
 -- params: name text
+-- returns: TemplateRow
 SELECT name, content_hash, owner, spec, created_ms, updated_ms FROM templates WHERE name = :name;
 
 -- name: get_template_spec
 -- Load only the specification of a template.
 -- params: name text
+-- returns: value?
 SELECT spec FROM templates WHERE name = :name;
 
 -- name: get_small_templates
 -- Load the templates with these names, except those above a size.
 -- params: max_bytes int
 -- each: name text
+-- returns: TemplateRow
 SELECT t.name, t.content_hash, t.owner, t.spec, t.created_ms, t.updated_ms
 FROM rows CROSS JOIN templates AS t ON t.name = :name WHERE length(t.spec) <= :max_bytes;
 
 -- name: put_template
 -- Insert or update a template.
--- params: name text, content_hash text, owner_kind text, owner_namespace text, owner_name text, owner blob, spec blob
+-- params: name text, content_hash text, owner_kind text?, owner_namespace text?, owner_name text?, owner blob?, spec blob
 -- params: created_ms int, updated_ms int
 INSERT INTO templates (
     name, content_hash, owner_kind, owner_namespace, owner_name, owner, spec, created_ms, updated_ms
@@ -33,6 +36,7 @@ ON CONFLICT (name) DO UPDATE SET
 -- Get the template of each flow that has one. With IS NOT NULL, PostgreSQL could scan all of flows_of_template.
 -- The last column is 0 unless the flow is a manual run of a scheduler.
 -- each: root_id int
+-- not null: template
 SELECT f.root_id, f.template, j.created_ms, (SELECT count(*) FROM manual_runs AS m WHERE m.job_id = f.root_id)
 FROM rows CROSS JOIN flows AS f ON f.root_id = :root_id CROSS JOIN jobs AS j ON j.id = f.root_id
 WHERE coalesce(f.template, '') <> '';
@@ -57,6 +61,7 @@ WHERE name = (SELECT template FROM flows WHERE root_id = :root_id AND is_direct 
 -- name: get_template_result
 -- Get the run that finished last.
 -- params: name text
+-- returns: TemplateResultRow
 SELECT last_state, last_finished_ms, failed_count, failed_flow_id, failed_reason, failed_ms
 FROM templates WHERE name = :name AND last_state IS NOT NULL;
 
@@ -68,11 +73,13 @@ DELETE FROM templates WHERE name = :name;
 -- name: user_of_template
 -- Get the first scheduler that uses a template.
 -- params: template text
+-- returns: value?
 SELECT name FROM schedulers WHERE template = :template AND template IS NOT NULL ORDER BY name LIMIT 1;
 
 -- name: find_run
 -- List the receipts of template runs with this key, including expired ones.
 -- params: key text
+-- returns: RunReceiptRow
 SELECT queue_id, name, job_id, job_created_ms, digest, expires_at, content_hash FROM receipts
 WHERE key = :key AND content_hash IS NOT NULL;
 
@@ -95,7 +102,10 @@ UPDATE templates SET owner = :owner WHERE name = :name;
 -- name: list_owned_templates
 -- Get a page of the templates that have an owner.
 -- params: kind text, namespace text, owner_name text, name text, page small
-SELECT owner_kind, owner_namespace, owner_name, name, owner, last_state, last_finished_ms, failed_count, failed_flow_id, failed_reason, failed_ms
+-- returns: OwnedTemplateRow(TemplateResultRow)
+-- not null: owner_namespace, owner_name, owner
+SELECT last_state, last_finished_ms, failed_count, failed_flow_id, failed_reason, failed_ms, owner_kind, owner_namespace,
+    owner_name, name, owner
 FROM templates
 WHERE owner_kind IS NOT NULL AND (owner_kind, owner_namespace, owner_name, name) > (:kind, :namespace, :owner_name, :name)
 ORDER BY owner_kind, owner_namespace, owner_name, name LIMIT :page;
@@ -138,6 +148,7 @@ AND NOT EXISTS (SELECT 1 FROM template_uses AS u WHERE u.name = :name AND u.revi
 -- name: get_template_revision
 -- Load an old revision of a template.
 -- params: name text, revision text
+-- returns: value?
 SELECT spec FROM template_revisions WHERE name = :name AND revision = :revision;
 
 -- name: count_template_uses
@@ -152,6 +163,7 @@ SELECT reached.revision, (
 -- name: template_of_flow
 -- Get the template that a flow was created from.
 -- params: root_id int
+-- returns: value?
 SELECT template FROM flows WHERE root_id = :root_id;
 
 -- name: export_template_uses

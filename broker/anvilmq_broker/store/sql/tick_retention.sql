@@ -6,7 +6,7 @@ ORDER BY fired_at, scheduler_id, tick_ms LIMIT :page;
 
 -- name: age_ticks
 -- Make records old, or postpone that.
--- rows: scheduler_id int, tick_ms int, is_old int, fired_at int
+-- rows: scheduler_id int, tick_ms int, is_old int, fired_at int?
 UPDATE ticks SET is_old = :is_old, fired_at = coalesce(:fired_at, ticks.fired_at)
 FROM rows WHERE ticks.scheduler_id = :scheduler_id AND ticks.tick_ms = :tick_ms;
 

@@ -1,5 +1,6 @@
 -- name: get_transfer_marker
 -- Get the record of the last migration to or from another store.
+-- returns: value?
 SELECT value FROM meta WHERE key = 'transfer';
 
 -- name: set_transfer_marker

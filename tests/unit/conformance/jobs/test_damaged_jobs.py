@@ -18,7 +18,7 @@ from anvilmq_broker.store.handlers.graphs import progress
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.running import claims
 from anvilmq_broker.store.handlers.schedulers.runs import RunStarter
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.rows import job_rows
 from tests.support.bundles import QUEUE, configure, identity, new_job
 from tests.support.graphs import add_graph, root, run_deferred_work, step
 from tests.support.rules import rule
@@ -235,7 +235,7 @@ def violate_a_constraint(monkeypatch):
 async def test_error_in_a_claim_fails_only_its_job(
     lab, damage, monkeypatch, has_session, is_constraint, group_id
 ):
-    violate_a_constraint(monkeypatch) if is_constraint else damage(DeliveryRow, "to_delivery")
+    violate_a_constraint(monkeypatch) if is_constraint else damage(job_rows, "to_delivery")
     with capture_logs() as logs:
         async with lab.open() as rig:
             await rig.send(configure(group_concurrency=3))

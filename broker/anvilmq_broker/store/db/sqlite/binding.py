@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -17,9 +17,9 @@ _BINDABLE: Final = frozenset({int, str, bytes, type(None)})
 _encode = msgspec.json.Encoder().encode
 
 
-def exact(value: Scalar) -> Scalar:
-    """Convert an integer that libsql would round to a string. The statement casts it back."""
-    return str(value) if type(value) is int and value >= _EXACT else value
+def exact(values: Iterable[Scalar]) -> list[Scalar]:
+    """Convert the integers that libsql would round to strings. The statement casts them back."""
+    return [str(value) if type(value) is int and value >= _EXACT else value for value in values]
 
 
 def to_json(rows: object) -> str:

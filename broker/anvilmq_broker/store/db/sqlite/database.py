@@ -42,7 +42,7 @@ class SqliteDatabase(Database):
         statement = self._statements[name]
         statement.source.check_call("rows", len(args), len(rows[0]) if rows else 0)
         if len(rows) == 1 and statement.single:
-            return self.connection.execute(statement.single, (*args, *map(binding.exact, rows[0])))
+            return self.connection.execute(statement.single, (*args, *binding.exact(rows[0])))
         if not statement.blobs:
             return self.connection.execute(statement.text, (*args, binding.to_json(rows)))
         fields, blobs = binding.split_blobs(rows, statement.blobs)
@@ -65,7 +65,7 @@ class SqliteDatabase(Database):
     def insert(
         self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]
     ) -> None:
-        args = [*map(binding.exact, shared.values())]
+        args = binding.exact(shared.values())
         if not each:
             self.connection.execute(dialect.render_insert(table, tuple(shared), (), ()), args)
             return
@@ -121,9 +121,7 @@ class SqliteDatabase(Database):
         expect: int | None,
     ) -> list[Row]:
         if len(rows) == 1 and statement.single:
-            result = self.connection.execute(
-                statement.single, (*args, *map(binding.exact, first_row))
-            )
+            result = self.connection.execute(statement.single, (*args, *binding.exact(first_row)))
         else:
             result = self.connection.execute(statement.text, (*args, binding.to_json(rows)))
         if expect is not None:

@@ -24,8 +24,7 @@ from anvilmq_broker.domain.messages.deduplication import (
 )
 from anvilmq_broker.domain.queues import deduplication
 from anvilmq_broker.domain.queues.receipt import Receipt
-from anvilmq_broker.store import protocol
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.handlers.adding import batch_writer
 from anvilmq_broker.store.handlers.deleting import removals
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -139,7 +138,7 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
         self._snapshot = snapshot
         self._changed: dict[Key, Reservation] = {}
         self._known = ChainMap({}, snapshot.jobs)
-        self._duplicate_receipts: list[Row] = []
+        self._duplicate_receipts: list[sql.PutDuplicateReceiptsInput] = []
         self._states = bytearray()
         self._earlier: list[Earlier] = []
         self._replaced: dict[int, JobRef] = {}
@@ -259,14 +258,22 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
             *key, False, ref.number, ref.created_ms, new.digest, now, expires_at or 0
         )
         self._duplicate_receipts.append(
-            (queue.id, new.name, new.key, ref.number, ref.created_ms, expires_at, new.digest)
+            sql.PutDuplicateReceiptsInput(
+                queue_id=queue.id,
+                name=new.name,
+                key=new.key,
+                job_id=ref.number,
+                job_created_ms=ref.created_ms,
+                expires_at=expires_at,
+                digest=new.digest,
+            )
         )
 
     def _write(self) -> None:
         tx = self._tx
         self.flush()
         if self._duplicate_receipts:
-            tx.db.run_rows("put_duplicate_receipts", self._duplicate_receipts, tx.now_ms)
+            sql.put_duplicate_receipts(tx.db, self._duplicate_receipts, tx.now_ms)
         reservation_rows.save(tx.db, self._changed)
         self._effects += removals.delete_all(
             tx, [self._known[ref.number] for ref in self._replaced.values()]

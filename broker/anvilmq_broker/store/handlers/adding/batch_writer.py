@@ -13,7 +13,7 @@ from anvilmq_broker.domain.jobs import creation
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, MatchedBy, NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues import limits, receipt
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.cache import LastResponse
 from anvilmq_broker.store.handlers.adding import custom_ids, new_groups
 from anvilmq_broker.store.handlers.adding.job_writer import (
@@ -78,7 +78,7 @@ class AddJobsWriter(JobWriter):
             # The gateway appends an identity tag to each producer ID. Also look up the ID without
             # it, to find responses stored before authentication was enabled.
             names = sorted({*uncached, *map(unscoped, uncached)})
-            for producer, seq, response in db.run_each("get_producers", names):
+            for producer, seq, response in sql.get_producers(db, names):
                 self._responses[producer] = (seq, _unpack_response(response))
         keyed = [new for command in group for new in command.jobs if new.key or new.custom_id]
         self._keyed = bool(keyed)

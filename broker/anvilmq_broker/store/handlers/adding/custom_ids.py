@@ -11,6 +11,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.deleting import removed_jobs
 from anvilmq_broker.store.rows import lapsed_jobs, old_failure_rows
 from anvilmq_broker.store.schema import count_key
@@ -50,9 +51,9 @@ def load(tx: Transaction, jobs: Iterable[NewJob | Job]) -> dict[Key, Match]:
     lookup = _look_up(tx, keys)
     if lookup.unretained:
         removed_jobs.remember(tx, lookup.unretained)
-        tx.db.run_each("release_custom_ids", lookup.unretained)
+        sql.release_custom_ids(tx.db, lookup.unretained)
     if lookup.lapsed:
-        tx.db.run_each("free_custom_ids", lookup.lapsed, tx.now_ms)
+        sql.free_custom_ids(tx.db, lookup.lapsed, tx.now_ms)
     return lookup.holders
 
 
@@ -63,7 +64,7 @@ def restore(tx: Transaction, retried: Sequence[Job]) -> None:
     claims = {(job.queue, job.custom_id): job.number for job in jobs}
     numbers = sorted(number for key, number in claims.items() if key not in holders)
     if numbers:
-        tx.db.run_each("hold_custom_ids", numbers)
+        sql.hold_custom_ids(tx.db, numbers)
 
 
 def conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
@@ -114,22 +115,26 @@ def _stored_keys(tx: Transaction, jobs: Iterable[NewJob | Job]) -> set[tuple[int
 
 
 def _look_up(tx: Transaction, keys: set[tuple[int, str]]) -> _Lookup:
-    def has_expired(job: lapsed_jobs.Retained) -> bool:
+    def has_expired(job: sql.RetainedJobRow) -> bool:
         end_ms = _retention_end(tx, job.queue_id, job.state, job.finished_at, job.prune_at)
         return end_ms < tx.now_ms
 
     matches: dict[Key, Match] = {}
     unretained = []
     candidates = []
-    for row in tx.db.run_rows("find_custom_ids", sorted(keys)):
-        queue_id, custom_id, number, created_ms, state, finished_at, prune_at, flow_id = row
-        if finished_at is not None:
-            if _retention_end(tx, queue_id, state, finished_at, prune_at) == finished_at:
-                unretained.append(number)
+    for row in sql.find_custom_ids(tx.db, sorted(keys)):
+        if row.finished_at is not None:
+            if (
+                _retention_end(tx, row.queue_id, row.state, row.finished_at, row.prune_at)
+                == row.finished_at
+            ):
+                unretained.append(row.id)
                 continue
-            if lapsed_jobs.can_lapse(flow_id, state):
-                candidates.append(number)
-        matches[tx.queue_name(queue_id), custom_id] = Match(JobRef(number, created_ms), state)
+            if lapsed_jobs.can_lapse(row.flow_id, row.state):
+                candidates.append(row.id)
+        matches[tx.queue_name(row.queue_id), row.custom_id] = Match(
+            JobRef(row.id, row.created_ms), row.state
+        )
     lapsed = lapsed_jobs.among(tx.db, candidates, has_expired)
     holders = {key: match for key, match in matches.items() if match.ref.number not in lapsed}
     return _Lookup(holders, unretained, sorted(lapsed))

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+import msgspec
+
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import creation, execution, lifecycle, policies
 from anvilmq_broker.domain.jobs.job import FlowPosition, Job, Origin
@@ -14,8 +16,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.flows import NewNode, RunSource
 from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import protocol
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.handlers.adding import custom_ids, inserts
 from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
 from anvilmq_broker.store.handlers.adding.shapes import Shape, options_of
@@ -29,7 +30,7 @@ _ACTIVE: Final = int(State.ACTIVE)
 ReceiptKey = tuple[str, str, str]
 
 
-class Holder(NamedTuple):
+class Holder(msgspec.Struct, frozen=True, gc=False):
     """The state and flow of a job that holds an idempotency key."""
 
     state: int
@@ -66,12 +67,12 @@ class JobWriter:
         self._counted = 0
         self._per_queue: dict[str, int] = {}
         self._edges: dict[int, dict[int, str]] = {}
-        self._flows: list[Row] = []
-        self._steps: list[Row] = []
-        self._dependencies: list[Row] = []
+        self._flows: list[sql.InsertFlowsInput] = []
+        self._steps: list[sql.InsertGraphStepsInput] = []
+        self._dependencies: list[tuple[int, int]] = []
         self._new_groups: dict[str, NewGroups] = {}
         self._receipts: dict[ReceiptKey, receipt.Receipt] = {}
-        self._receipt_rows: dict[ReceiptKey, Row] = {}
+        self._receipt_rows: dict[ReceiptKey, sql.PutReceiptsInput] = {}
         self._holders: dict[int, Holder] = {}
         self._custom_ids: dict[custom_ids.Key, custom_ids.Match] = {}
         self._copied_failures: dict[Shape, ErrorInfo] = {}
@@ -118,10 +119,10 @@ class JobWriter:
         }
         if not queue_names:
             return
-        for queue_id, name, key, *rest in self._tx.db.run_rows("get_receipts", list(queue_names)):
-            held = job_rows.to_receipt(rest, queue_names[queue_id, name, key], name, key)
+        for row in sql.get_receipts(self._tx.db, list(queue_names)):
+            held = job_rows.to_receipt(row, queue_names[row.queue_id, row.name, row.key])
             if held.live(self._tx.now_ms):
-                self._receipts[held.queue, name, key] = held
+                self._receipts[held.queue, row.name, row.key] = held
         holders = self._tx.load_many([held.number for held in self._receipts.values()])
         self._holders |= {job.number: Holder(job.state, job.flow) for job in holders}
 
@@ -160,25 +161,39 @@ class JobWriter:
         """Buffer the row for a new flow that has no template. The columns that describe a
         template's run are NULL.
         """
-        self._flows.append((root, None, None, None, None, None, None, None, None))
+        self._flows.append(
+            sql.InsertFlowsInput(
+                root_id=root,
+                template=None,
+                parameters=None,
+                defaults=None,
+                template_version=None,
+                run_time_ms=None,
+                time_zone=None,
+                previous_time=None,
+                previous_date=None,
+            )
+        )
 
     def put_run(self, root: int, source: RunSource) -> None:
         """Buffer the row for a new run of a template."""
         self._flows.append(
-            (
-                root,
-                source.template,
-                source.parameters_json or "{}",
-                source.defaults_json or None,
-                source.template_version or None,
-                source.run_time_ms,
-                source.time_zone,
-                source.previous_time or None,
-                source.previous_date or None,
+            sql.InsertFlowsInput(
+                root_id=root,
+                template=source.template,
+                parameters=source.parameters_json or "{}",
+                defaults=source.defaults_json or None,
+                template_version=source.template_version or None,
+                run_time_ms=source.run_time_ms,
+                time_zone=source.time_zone,
+                previous_time=source.previous_time or None,
+                previous_date=source.previous_date or None,
             )
         )
 
-    def put_graph(self, steps: list[Row], dependencies: list[Row]) -> None:
+    def put_graph(
+        self, steps: list[sql.InsertGraphStepsInput], dependencies: list[tuple[int, int]]
+    ) -> None:
         """Buffer the rows that define the steps of a new flow."""
         self._steps += steps
         self._dependencies += dependencies
@@ -193,15 +208,15 @@ class JobWriter:
         for groups in self._new_groups.values():
             groups.flush()
         for policy, edges in self._edges.items():
-            db.run_pairs("insert_edges", edges, int(policy))
+            sql.insert_edges(db, edges, int(policy))
         if self._flows:
-            db.run_rows("insert_flows", self._flows)
+            sql.insert_flows(db, self._flows)
         if self._steps:
-            db.run_rows("insert_graph_steps", self._steps)
+            sql.insert_graph_steps(db, self._steps)
         if self._dependencies:
-            db.run_rows("insert_graph_dependencies", self._dependencies)
+            sql.insert_graph_dependencies(db, self._dependencies)
         if self._receipt_rows:
-            db.run_rows("put_receipts", list(self._receipt_rows.values()), tx.now_ms)
+            sql.put_receipts(db, list(self._receipt_rows.values()), tx.now_ms)
         if self._copied_failures:
             errors = {
                 number: error
@@ -341,13 +356,13 @@ class JobWriter:
         key = receipt_key(new)
         self._holders[number] = holder
         self._receipts[key] = new_receipt(new, number, self._tx.now_ms)
-        self._receipt_rows[key] = (
-            queue_id,
-            new.name,
-            new.key,
-            int(new.singleton),
-            number,
-            new.digest,
+        self._receipt_rows[key] = sql.PutReceiptsInput(
+            queue_id=queue_id,
+            name=new.name,
+            key=new.key,
+            singleton=int(new.singleton),
+            job_id=number,
+            digest=new.digest,
         )
 
 

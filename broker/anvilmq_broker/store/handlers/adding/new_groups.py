@@ -10,7 +10,7 @@ from collections import defaultdict
 
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.queues.groups import GroupState
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.transaction import Transaction
@@ -46,9 +46,7 @@ class NewGroups:
         # These numbers put each group behind the groups that were added with it and are still
         # waiting (rule 3.4).
         sequences = dict(zip(self._started, tx.skip_numbers(count), strict=True))
-        tx.db.run_pairs(
-            "insert_served_groups", sequences, queue.id, tx.now_ms, int(GroupState.NO_BACKLOG)
-        )
+        sql.insert_served_groups(tx.db, sequences, queue.id, tx.now_ms, int(GroupState.NO_BACKLOG))
         gate.adjust_count(tx, queue, GroupState.NO_BACKLOG, count)
 
 
@@ -81,5 +79,5 @@ def _find_in_queue(tx: Transaction, name: str, group_ids: set[str]) -> NewGroups
     settings = tx.controls(queue).settings
     if settings.ordering_delay_ms or not gate.is_serial(settings):
         return None
-    is_busy = dict[str, int](tx.db.run_each("existing_groups", sorted(group_ids), queue.id))
+    is_busy = dict[str, int](sql.existing_groups(tx.db, sorted(group_ids), queue.id))
     return NewGroups(tx, queue, group_ids - is_busy.keys()) if all(is_busy.values()) else None

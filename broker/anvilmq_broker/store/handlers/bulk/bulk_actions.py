@@ -16,6 +16,7 @@ from anvilmq_broker.domain.messages.admin import (
     BulkResult,
 )
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.bulk import (
     bulk_redrives,
     bulk_retries,
@@ -225,8 +226,8 @@ def _needed_by_workflows(
         for job in trees.tops
         if job.terminal and job.level > 1 and (job.called or job.graph_flags)
     }
-    edges = tx.db.run_each("ancestor_edges", sorted(nodes)) if nodes else []
-    parents = {child: parent for parent, child, *_ in edges if child in nodes}
+    edges = sql.ancestor_edges(tx.db, sorted(nodes)) if nodes else []
+    parents = {edge.child_id: edge.parent_id for edge in edges if edge.child_id in nodes}
     unfinished = {
         job.number
         for job in tx.load_many(sorted({*parents.values()}))
@@ -244,8 +245,8 @@ def _needed_by_workflows(
 def _waiting_parents(tx: Transaction, jobs: list[Job], queue: str) -> list[int]:
     """Return the jobs in a queue that are waiting for any of these jobs."""
     children = {job.number for job in jobs if job.level > 1}
-    edges = tx.db.run_each("ancestor_edges", sorted(children)) if children else []
-    parents = tx.load_many(sorted({parent for parent, child, *_ in edges if child in children}))
+    edges = sql.ancestor_edges(tx.db, sorted(children)) if children else []
+    parents = tx.load_many(sorted({edge.parent_id for edge in edges if edge.child_id in children}))
     return [
         job.number for job in parents if job.queue == queue and job.state is State.WAITING_CHILDREN
     ]

@@ -16,7 +16,6 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import BulkBatch, BulkCursor, BulkResult, PlannedRun
-from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.handlers.bulk import bulk_selection
@@ -38,6 +37,7 @@ from anvilmq_broker.store.handlers.trees.ancestry import Ancestry
 from anvilmq_broker.store.handlers.trees.subtrees import Subtrees
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect
 from anvilmq_broker.store.queries import job_scans
+from anvilmq_broker.store.rows import run_sources
 from anvilmq_broker.store.transaction import Transaction
 
 _MAX_LISTED_STEPS: Final = 20
@@ -335,8 +335,7 @@ def _describe_run(
     root = graph.jobs.get(graph.root.number)
     time_ms = root.origin.tick_ms if root and root.origin else graph.root.created_ms
     run = PlannedRun(graph.root, root.name if root else "", time_ms, time_zone="")
-    if rows := tx.db.run("flow_source", graph.root.number):
-        source = RunSource(*rows[0])
+    if (source := run_sources.find(tx.db, graph.root.number)) is not None:
         run = PlannedRun(graph.root, source.template, source.run_time_ms, source.time_zone)
     if isinstance(plan, Rejection):
         return (replace(run, skip_reason=plan.message),)

@@ -17,7 +17,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.admin import BulkBatch, BulkCursor, BulkResult
 from anvilmq_broker.domain.queues import controls
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers.bulk import bulk_selection
 from anvilmq_broker.store.handlers.bulk.bulk_selection import MAX_JOBS, MAX_SCANNED
@@ -52,9 +52,9 @@ def _run_step(tx: Transaction, queue: Queue, command: BulkBatch) -> Applied:
         return Applied(rejections.owned_by_crd(queue.name, owner, "delete", "queue"), [])
     if not command.force:
         # One active job is enough to reject the request.
-        active = tx.db.run("oldest_jobs_in_state", queue.id, int(State.ACTIVE), 0, 1)
+        active = sql.oldest_jobs_in_state(tx.db, queue.id, int(State.ACTIVE), 0, 1)
         if active:
-            (job,) = tx.load_many([number for number, *_ in active])
+            (job,) = tx.load_many([row.id for row in active])
             return Applied(rejections.job_active(job), [])
     if command.cursor is None or not command.cursor.verified:
         return Applied(_verify(tx, command), [])
@@ -104,5 +104,5 @@ def _check(trees: Subtrees, command: BulkBatch) -> Rejection | None:
 
 def _delete_keys(tx: Transaction, queue: Queue) -> bool:
     """Delete some of the queue's receipts and deduplication IDs, and return if more may remain."""
-    statements = ("delete_receipts_of_queue", "delete_dedup_of_queue")
-    return any(len(tx.db.run(name, queue.id, MAX_KEYS)) == MAX_KEYS for name in statements)
+    statements = (sql.delete_receipts_of_queue, sql.delete_dedup_of_queue)
+    return any(len(delete(tx.db, queue.id, MAX_KEYS)) == MAX_KEYS for delete in statements)

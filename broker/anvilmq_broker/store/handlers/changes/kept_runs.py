@@ -13,6 +13,7 @@ from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.rows import tick_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -40,10 +41,10 @@ def keep_latest(tx: Transaction, finished: Sequence[Job]) -> None:
         return
     stored = _load(tx, sorted({scheduler_id for scheduler_id, _ in roots.values()}))
     runs = {run.flow_id: run for run in stored}
-    for flow_id, job_count in tx.db.run_each("scheduled_flow_sizes", sorted(roots)):
+    for flow_id, job_count in sql.scheduled_flow_sizes(tx.db, sorted(roots)):
         scheduler_id, state = roots[flow_id]
         runs[flow_id] = _KeptRun(flow_id, scheduler_id, int(state), job_count)
-    totals = tx.db.run_each("get_history_sizes", [tick_rows.TOTALS])
+    totals = sql.get_history_sizes(tx.db, [tick_rows.TOTALS])
     of_others = sum(kept_jobs for *_, kept_jobs in totals) - sum(run.job_count for run in stored)
     chosen = _choose(list(runs.values()), retention.MAX_JOBS_OF_KEPT_RUNS - of_others)
     _replace(tx, set(stored), chosen)
@@ -55,7 +56,7 @@ def release_all(tx: Transaction, scheduler_id: int) -> None:
 
 
 def _load(tx: Transaction, scheduler_ids: list[int]) -> list[_KeptRun]:
-    return [_KeptRun(*row) for row in tx.db.run_each("kept_runs_of", scheduler_ids)]
+    return [_KeptRun(*row) for row in sql.kept_runs_of(tx.db, scheduler_ids)]
 
 
 def _choose(runs: list[_KeptRun], jobs_left: int) -> set[_KeptRun]:
@@ -77,11 +78,11 @@ def _replace(tx: Transaction, before: set[_KeptRun], after: set[_KeptRun]) -> No
     sizes = Counter[int]()
     if released:
         flow_ids = [run.flow_id for run in released]
-        tx.db.run_each("delete_kept_runs", flow_ids)
+        sql.delete_kept_runs(tx.db, flow_ids)
         if tx.staged.pinned:
-            pins.count_pinned(tx, tx.db.run_each("release_kept_runs", flow_ids), -1)
+            pins.count_pinned(tx, sql.release_kept_runs(tx.db, flow_ids), -1)
     if added:
-        tx.db.run_rows("put_kept_runs", [tuple(run) for run in added])
+        sql.put_kept_runs(tx.db, added)
     for run in released:
         sizes[run.scheduler_id] -= run.job_count
     for run in added:

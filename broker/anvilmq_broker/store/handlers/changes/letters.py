@@ -20,6 +20,7 @@ from anvilmq_broker.domain.messages.long_calls import AddLetters
 from anvilmq_broker.domain.queues import dead_letters
 from anvilmq_broker.domain.queues.dead_letters import Letter
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import StagedLetter
 from anvilmq_broker.store.db.protocol import MAX_TRANSACTION_BYTES
 from anvilmq_broker.store.handlers.ticks import repeated_ticks
@@ -74,7 +75,9 @@ def prepare(tx: Transaction, failed: Sequence[Job]) -> None:
     jobs = {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}
     if not jobs:
         return
-    sources = {number: rest for number, *rest in tx.db.run_each("letter_sources", list(jobs))}
+    sources = {
+        number: (headers, size) for number, headers, size in sql.letter_sources(tx.db, list(jobs))
+    }
     # A failed job that is itself a letter passes on the chain of failures that led to it.
     chains = records.chains_of(tx.db, list(jobs))
     ticks = repeated_ticks.of_failures(tx, list(jobs.values()))
@@ -114,7 +117,7 @@ def add_waiting(tx: Transaction, _command: AddLetters) -> Applied:
 def discard_oldest(tx: Transaction, error: Exception) -> Applied:
     """Give up the oldest waiting letter, which cannot be added and would hold up the others."""
     [oldest] = _oldest(tx, 1)
-    tx.db.run_each("take_waiting_letters", [oldest.id])
+    sql.take_waiting_letters(tx.db, [oldest.id])
     tx.staged.waiting_letters -= 1
     return Applied(Done(), [Contained(f"the dead letter of job {oldest.number}", error)])
 
@@ -123,7 +126,7 @@ def waiting_for(tx: Transaction, numbers: Sequence[int]) -> list[Waiting]:
     """Return the waiting letters of these jobs, oldest first."""
     if not tx.staged.waiting_letters:
         return []
-    return sorted(Waiting(*row) for row in tx.db.run_each("waiting_letters_of_jobs", numbers))
+    return sorted(Waiting(*row) for row in sql.waiting_letters_of_jobs(tx.db, numbers))
 
 
 def add_before_deletion(tx: Transaction, numbers: Sequence[int]) -> None:
@@ -145,18 +148,18 @@ def _room(tx: Transaction) -> int:
 
 
 def _oldest(tx: Transaction, limit: int) -> list[Waiting]:
-    return [Waiting(*row) for row in tx.db.run("oldest_waiting_letters", limit)]
+    return [Waiting(*row) for row in sql.oldest_waiting_letters(tx.db, limit)]
 
 
 def _store(tx: Transaction, letters: Sequence[Letter]) -> None:
     if not letters:
         return
-    first_id = tx.db.scalar("last_waiting_letter") + 1
+    first_id = sql.last_waiting_letter(tx.db) + 1
     rows = [
         (letter_id, _failed_number(letter), dead_letters.encode(letter))
         for letter_id, letter in enumerate(letters, first_id)
     ]
-    tx.db.run_rows("insert_waiting_letters", rows)
+    sql.insert_waiting_letters(tx.db, rows)
     tx.staged.waiting_letters += len(rows)
 
 
@@ -164,7 +167,7 @@ def _take(tx: Transaction, selected: Sequence[Waiting], retried_states: Containe
     """Stage waiting letters. A job in one of `retried_states` has run again since it failed."""
     if not selected:
         return
-    rows = tx.db.run_each("take_waiting_letters", [waiting.id for waiting in selected])
+    rows = sql.take_waiting_letters(tx.db, [waiting.id for waiting in selected])
     tx.staged.waiting_letters -= len(rows)
     retried = {waiting.number for waiting in selected if waiting.state in retried_states}
     _stage(tx, [_decode(encoded) for _, encoded in sorted(rows)], retried)
@@ -174,10 +177,15 @@ def _stage(tx: Transaction, letters: Sequence[Letter], retried: Container[int]) 
     """Load the letters' payloads, so that they are added after the current command."""
     if not letters:
         return
-    rows = tx.db.run_each("letter_bodies", sorted(set(map(_failed_number, letters))))
+    rows = sql.letter_bodies(tx.db, sorted(set(map(_failed_number, letters))))
     bodies = {
-        number: Body(data, content_type or "", unpack_strings(headers), unpack_strings(labels))
-        for number, data, content_type, headers, labels in rows
+        row.job_id: Body(
+            row.data,
+            row.content_type or "",
+            unpack_strings(row.headers),
+            unpack_strings(row.labels),
+        )
+        for row in rows
     }
     for letter in letters:
         number = _failed_number(letter)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.schema import count_key
 from anvilmq_broker.store.transaction import Transaction
@@ -37,7 +37,7 @@ def unpin_children(tx: Transaction, parents: list[int]) -> bool:
     """Make these jobs' children subject to retention again. Return whether any were pinned."""
     if not tx.staged.pinned or not parents:
         return False
-    rows = tx.db.run_each("unpin_children", parents)
+    rows = sql.unpin_children(tx.db, parents)
     count_pinned(tx, rows, -1)
     return bool(rows)
 
@@ -49,7 +49,7 @@ def unpin_graphs(tx: Transaction, roots: list[int]) -> bool:
     """
     if not tx.staged.pinned or not roots:
         return False
-    rows = tx.db.run_each("release_kept_jobs_of_graphs", roots)
+    rows = sql.release_kept_jobs_of_graphs(tx.db, roots)
     count_pinned(tx, rows, -1)
     return bool(rows)
 
@@ -58,4 +58,4 @@ def unpin(tx: Transaction, numbers: list[int]) -> None:
     """Clear the retention exemption (`pinned`) of jobs that are being retried or no longer halt
     their group.
     """
-    count_pinned(tx, tx.db.run_each("unpin_jobs", numbers), -1)
+    count_pinned(tx, sql.unpin_jobs(tx.db, numbers), -1)

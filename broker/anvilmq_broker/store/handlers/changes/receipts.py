@@ -10,6 +10,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, FreedReceipt, ReleaseReceipt
 from anvilmq_broker.domain.queues import receipt
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.protocol import BLOCKED, Applied
 from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -37,15 +38,15 @@ def _free(
     holder = JobRef(held.number, held.job_created_ms)
     if expected not in (None, holder):
         return FreedReceipt(False, holder)
-    tx.db.run("free_receipt", queue.id, command.name, command.key, holder.number)
+    sql.free_receipt(tx.db, queue.id, command.name, command.key, holder.number)
     return FreedReceipt(True, holder)
 
 
 def find_receipt(tx: Transaction, queue: str, name: str, key: str) -> receipt.Receipt | None:
     """Return the key's receipt, or None if it is missing or has expired."""
     cached = tx.find_queue(queue)
-    rows = tx.db.run("get_receipt", cached.id, name, key) if cached else []
-    held = job_rows.to_receipt(rows[0], queue, name, key) if rows else None
+    rows = sql.get_receipt(tx.db, cached.id, name, key) if cached else []
+    held = job_rows.to_receipt(rows[0], queue) if rows else None
     return held if held is not None and held.live(tx.now_ms) else None
 
 
@@ -56,10 +57,10 @@ def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
     an expiry time.
     """
     if singletons := [(*_key_of(tx, job), job.number) for job in jobs if job.key and job.singleton]:
-        tx.db.run_rows("free_receipts", singletons)
+        sql.free_receipts(tx.db, singletons)
     retained = [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]
     if retained:
-        tx.db.run_rows("set_receipt_expiries", retained, tx.now_ms)
+        sql.set_receipt_expiries(tx.db, retained, tx.now_ms)
 
 
 def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
@@ -69,14 +70,22 @@ def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
     loses its expiry time.
     """
     singletons = [
-        (*_key_of(tx, job), job.number, job.created_ms) for job in jobs if job.key and job.singleton
+        sql.ReacquireKeysInput(
+            queue_id=tx.get_or_create_queue(job.queue).id,
+            name=job.name,
+            key=job.key,
+            job_id=job.number,
+            job_created_ms=job.created_ms,
+        )
+        for job in jobs
+        if job.key and job.singleton
     ]
     if singletons:
         request_digest = b""  # A singleton key matches any request.
-        tx.db.run_rows("reacquire_keys", singletons, tx.now_ms, request_digest)
+        sql.reacquire_keys(tx.db, singletons, tx.now_ms, request_digest)
     retained = [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]
     if retained:
-        tx.db.run_rows("clear_receipt_expiries", retained)
+        sql.clear_receipt_expiries(tx.db, retained)
 
 
 def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
@@ -85,11 +94,11 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
     if not singletons:
         return {}
     holders: dict[tuple[int, str, str], JobRef] = {}
-    rows = tx.db.run_rows("get_receipts", [key for key, _ in singletons])
-    for queue_id, name, key, *columns in rows:
-        held = job_rows.to_receipt(columns, tx.queue_name(queue_id), name, key)
+    rows = sql.get_receipts(tx.db, [key for key, _ in singletons])
+    for row in rows:
+        held = job_rows.to_receipt(row, tx.queue_name(row.queue_id))
         if held.live(tx.now_ms):
-            holders[queue_id, name, key] = JobRef(held.number, held.job_created_ms)
+            holders[row.queue_id, row.name, row.key] = JobRef(held.number, held.job_created_ms)
     conflicts = {}
     for key, job in singletons:
         holder = holders.setdefault(key, job.ref)

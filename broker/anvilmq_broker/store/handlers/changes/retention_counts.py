@@ -13,7 +13,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import Retention
 from anvilmq_broker.domain.messages.maintenance import Trim
 from anvilmq_broker.domain.queues.retention import HISTORY_MS
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.protocol import Effect, OverCount
 from anvilmq_broker.store.transaction import Transaction
 
@@ -56,8 +56,8 @@ def set_default(
     tx: Transaction, numbers: list[int], state: int, retention: Retention
 ) -> list[Effect]:
     """Give a retention to the jobs that have finished in this state and have none for it."""
-    rows = tx.db.run_each(
-        "set_retention", numbers, state, retention.age_ms, retention.count, retention.prune_after_ms
+    rows = sql.set_retention(
+        tx.db, numbers, state, retention.age_ms, retention.count, retention.prune_after_ms
     )
     if retention.prune_after_ms is not None:
         for _, queue_id in rows:

@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.messages.graphs import MAX_CLEANUP_STEPS
 from anvilmq_broker.domain.queues import deduplication, retention
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, State
-from anvilmq_broker.store import protocol, schema
+from anvilmq_broker.store import protocol, schema, sql
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers.changes import (
     kept_runs,
@@ -98,7 +98,7 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
     ]
     if not ends:
         return
-    tx.db.run_rows("insert_attempts", [job_rows.attempt_row(job.number, end) for job, end in ends])
+    sql.insert_attempts(tx.db, [job_rows.attempt_row(job.number, end) for job, end in ends])
     for job, end in ends:
         error = end.record.error
         has_lost_handler = error is not None and error.type in (
@@ -109,7 +109,7 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
             graph_rows.make_failure_fatal(tx.db, job.number)
     long_histories = [job.number for job, _ in ends if job.starts > retention.ATTEMPTS_KEPT]
     if long_histories:
-        tx.db.run_each("trim_attempts", long_histories, retention.ATTEMPTS_KEPT)
+        sql.trim_attempts(tx.db, long_histories, retention.ATTEMPTS_KEPT)
 
 
 def _belongs_in_history(change: Change) -> bool:
@@ -135,7 +135,7 @@ def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
         if change.result or change.result_content_type == BINARY
     ]
     if rows:
-        tx.db.run_rows("insert_results", rows)
+        sql.insert_results(tx.db, rows)
 
 
 def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
@@ -157,15 +157,15 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
     """Save (before, after) pairs without treating them as transitions. The jobs become ineligible
     for bulk completion.
     """
-    saved = tx.db.run_rows(
-        "save_jobs", [job_rows.changed_row(before, after) for before, after in pairs], tx.now_ms
+    saved = sql.save_jobs(
+        tx.db, [job_rows.changed_row(before, after) for before, after in pairs], tx.now_ms
     )
     if len(saved) != len(pairs):
         raise AssertionError("a job changed between being loaded and being saved")
     tx.staged.ended.update(before.token for before, _ in pairs if before.token is not None)
     for before, after in pairs:
         if before.on_hold and not after.on_hold:
-            tx.db.run("clear_blocked", after.number)
+            sql.clear_blocked(tx.db, after.number)
         if after.group_id:
             # Saving removed the job from the ready queue. `groups.gate` puts it back if it is next
             # in its group.
@@ -265,9 +265,9 @@ class ChangeBuffer(JobGraph):
         self._tx = tx
         edges: dict[int, dict[int, flow.Edge]] = {}
         if children := [job.number for job in jobs if job.level > 1]:
-            for parent, child, key, policy, held in tx.db.run_each("ancestor_edges", children):
-                edges.setdefault(child, {})[parent] = flow.Edge(
-                    key, ChildFailure(policy), bool(held)
+            for row in sql.ancestor_edges(tx.db, children):
+                edges.setdefault(row.child_id, {})[row.parent_id] = flow.Edge(
+                    row.key, ChildFailure(row.policy), bool(row.held)
                 )
         ancestors = {parent for parents in edges.values() for parent in parents} - {
             job.number for job in jobs
@@ -284,16 +284,14 @@ class ChangeBuffer(JobGraph):
         tx = self._tx
         effects = save_all(tx, self.changes) if self.changes else []
         if self.pending:
-            tx.db.run_pairs("set_pending", self.pending)
+            sql.set_pending(tx.db, self.pending)
             tx.staged.graph_nodes.update(
                 number for number in self.pending if _may_proceed(self.jobs[number])
             )
         if self.held:
-            tx.db.run_rows(
-                "set_edges_held", [(*edge, int(held)) for edge, held in self.held.items()]
-            )
+            sql.set_edges_held(tx.db, [(*edge, int(held)) for edge, held in self.held.items()])
         if self.released:
-            tx.db.run_each("free_all_edges", sorted(self.released))
+            sql.free_all_edges(tx.db, sorted(self.released))
         nodes = (change.job for change in self.changes if change.job.flow is not None)
         completed = [job for job in nodes if job.state is State.COMPLETED]
         pins.unpin_children(tx, [job.number for job in completed])

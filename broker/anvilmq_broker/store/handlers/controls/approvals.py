@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.approvals import DecideApproval, Decided, De
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.jobs import CancelJob
 from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.graphs import signal_routing
 from anvilmq_broker.store.handlers.stopping import cancellations
 from anvilmq_broker.store.protocol import Applied
@@ -31,13 +32,13 @@ def decide(tx: Transaction, command: DecideApproval) -> Applied:
     *parents, name = command.step.split(".")
     for key in parents:
         children = tx.load_many(
-            [row[2] for row in tx.db.run_rows("children_by_key", [(target.number, key)])]
+            [row[2] for row in sql.children_by_key(tx.db, [(target.number, key)])]
         )
         if not children:
             message = f"step: {command.step!r} does not exist, or the loop or template that contains it has not started"
             return Applied(Rejection("INVALID_FIELD", message, "step"), [])
         (target,) = children
-    name = name or next((own for own, _ in tx.db.run("graph_step_info", target.number)), "")
+    name = name or next((own for own, _ in sql.graph_step_info(tx.db, target.number)), "")
     step = signal_routing.find_step(tx, target, name)
     if isinstance(step, Rejection):
         return Applied(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
 
@@ -14,7 +13,7 @@ from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.durable import holds, suspensions
 from anvilmq_broker.store.protocol import Administered, Applied, Effect
@@ -66,24 +65,31 @@ def _update_distinct(tx: Transaction, commands: dict[int, UpdateJob]) -> list[Ap
 
 
 def _save(tx: Transaction, edits: list[tuple[UpdateJob, Change]]) -> list[Effect]:
-    rows: dict[str, list[Row]] = defaultdict(list)
+    revisions: list[tuple[int, int, int]] = []
+    payloads: list[tuple[int, bytes]] = []
+    content_types: list[tuple[int, str | None]] = []
+    delay_starts: list[tuple[int, int]] = []
     for command, change in edits:
         job = change.job
-        rows["set_priorities_and_revisions"].append((job.number, job.priority, job.revision))
+        revisions.append((job.number, job.priority, job.revision))
         if job.priority != change.before.priority:
             # The job may now be among the suspects that claims at its new priority skip.
             tx.staged.suspects_from = {}
         if command.data is not None:
-            rows["set_payloads"].append((job.number, command.data))
+            payloads.append((job.number, command.data))
         if command.content_type is not None:
-            rows["set_content_types"].append((job.number, command.content_type or None))
+            content_types.append((job.number, command.content_type or None))
         if command.delay_ms is not None or command.run_at_ms is not None:
-            rows["set_delay_starts"].append(
-                (job.number, 0 if command.delay_ms is None else tx.now_ms)
-            )
+            delay_starts.append((job.number, 0 if command.delay_ms is None else tx.now_ms))
     effects = saving.save_all(tx, [change for _, change in edits])
-    for statement, values in rows.items():
-        tx.db.run_rows(statement, values)
+    if revisions:
+        sql.set_priorities_and_revisions(tx.db, revisions)
+    if payloads:
+        sql.set_payloads(tx.db, payloads)
+    if content_types:
+        sql.set_content_types(tx.db, content_types)
+    if delay_starts:
+        sql.set_delay_starts(tx.db, delay_starts)
     return effects
 
 

@@ -10,6 +10,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import groups as messages
 from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.queues.groups import Group
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Applied
@@ -35,7 +36,7 @@ def resume(tx: Transaction, command: messages.ResumeGroup) -> Applied:
         halted_by = None
         if group.halted_at is not None:
             queue = tx.get_or_create_queue(command.queue)
-            (row,) = tx.db.run("group_halted_by", queue.id, command.group_id)
+            (row,) = sql.group_halted_by(tx.db, queue.id, command.group_id)
             halted_by = JobRef(*row)
         blocks = messages.Blocks(group.paused_at is not None, halted_by)
         if rejection := _check_confirmed(command, blocks):
@@ -86,8 +87,7 @@ def _edit(tx: Transaction, queue_name: str, group_id: str) -> Iterator[Group]:
     gate.refresh(tx)
     (group,) = group_rows.load(tx.db, queue.id, tx.controls(queue).settings, [group_id])
     yield group
-    tx.db.run(
-        "save_group_controls", queue.id, group_id, group.paused_at, group.halted_at, group.limited_until,
-        group.own_concurrency, group.rate_max, group.rate_window_ms,
+    sql.save_group_controls(tx.db, queue_id=queue.id, group_id=group_id, paused_at=group.paused_at, halted_at=group.halted_at, limited_until=group.limited_until,
+        concurrency=group.own_concurrency, rate_max=group.rate_max, rate_window_ms=group.rate_window_ms,
     )  # fmt: skip
     tx.touch_group(queue.id, group_id)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import MAX_TRANSACTION_BYTES
 from anvilmq_broker.store.handlers.changes import letters
 from anvilmq_broker.store.transaction import Transaction
@@ -28,7 +29,7 @@ def count_fitting(tx: Transaction, numbers: Sequence[int], copied: Mapping[int, 
     if len(numbers) <= 1:
         return len(numbers)
     sizes = Counter(copied)
-    large_jobs = tx.db.run_each("large_jobs", numbers, _MIN_STORED_BYTES)
+    large_jobs = sql.large_jobs(tx.db, numbers, _MIN_STORED_BYTES)
     for number, stored_bytes, last_line, checkpoints in large_jobs:
         rows = min(last_line, _MAX_LOG_LINES) + checkpoints
         sizes[number] += rows * _BYTES_PER_ROW + stored_bytes // _READS_PER_WRITE

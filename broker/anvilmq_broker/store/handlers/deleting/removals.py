@@ -12,7 +12,7 @@ from anvilmq_broker.domain.jobs.job import CLEANUP, Job, log_removal
 from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause, State
-from anvilmq_broker.store import protocol, schema
+from anvilmq_broker.store import protocol, schema, sql
 from anvilmq_broker.store.handlers.changes import letters, pins, receipts, saving
 from anvilmq_broker.store.handlers.deleting import removed_jobs
 from anvilmq_broker.store.handlers.ticks import tick_outcomes
@@ -49,11 +49,9 @@ def keep_for_parents(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
     """
     children = {job.number: job for job in jobs if job.terminal and job.level > 1}
     kept = (
-        {number for number, *_ in tx.db.run_each("outcomes_in_use", list(children))}
-        if children
-        else set()
+        {number for number, *_ in sql.outcomes_in_use(tx.db, list(children))} if children else set()
     )
-    for number, queue_id in tx.db.run_each("expire_jobs", sorted(kept)) if kept else []:
+    for number, queue_id in sql.expire_jobs(tx.db, sorted(kept)) if kept else []:
         if lifecycle.prune_at_ms(children[number]) is None:
             tx.count(queue_id, schema.own_counter(children[number].state), 1)
     return kept
@@ -93,7 +91,7 @@ def delete_on_request(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
         for job in jobs
         if job.level > 1 and not (job.terminal or job.graph_flags or job.called)
     ]
-    rows = tx.db.run_each("fail_parent_children", children) if children else []
+    rows = sql.fail_parent_children(tx.db, children) if children else []
     # In BullMQ, a parent runs without a removed child, whatever that child's options are.
     required = {
         number
@@ -130,8 +128,8 @@ def delete_all(tx: Transaction, jobs: Sequence[Job], required: Container[int] = 
     letters.add_before_deletion(tx, numbers)
     failed = [job.number for job in jobs if job.state is State.FAILED]
     old_failure_rows.forget(tx.db, tx.staged, failed)
-    tx.db.run_each("discard_records", numbers)
-    for row in tx.db.run_each("remove_jobs", numbers):
+    sql.discard_records(tx.db, numbers)
+    for row in sql.remove_jobs(tx.db, numbers):
         pins.uncount(tx, *row)
     return effects
 

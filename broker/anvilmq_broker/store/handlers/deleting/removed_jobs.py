@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -15,7 +16,7 @@ def remember(tx: Transaction, numbers: list[int]) -> None:
     """
     if numbers:
         last_event = tx.staged.next_event + tx.log.count - 1
-        tx.db.run_each("remember_removed_jobs", numbers, last_event, retention.SMALL_RESULT_BYTES)
+        sql.remember_removed_jobs(tx.db, numbers, last_event, retention.SMALL_RESULT_BYTES)
 
 
 def recent_large_results(tx: Transaction, numbers: list[int]) -> dict[int, int]:
@@ -27,13 +28,11 @@ def recent_large_results(tx: Transaction, numbers: list[int]) -> dict[int, int]:
     if not numbers or tx.db.bytes_to_free() or not tx.db.has_capacity():
         return {}
     finished_after = tx.now_ms - retention.LARGE_RESULT_MS
-    rows = tx.db.run_each(
-        "recent_large_results", numbers, finished_after, retention.SMALL_RESULT_BYTES
-    )
+    rows = sql.recent_large_results(tx.db, numbers, finished_after, retention.SMALL_RESULT_BYTES)
     return dict(rows)
 
 
 def remember_large_results(tx: Transaction, numbers: list[int]) -> None:
     """Add their large results to jobs that `remember` has recorded."""
     if numbers:
-        tx.db.run_each("remember_large_results", numbers, retention.LARGE_RESULT_MS)
+        sql.remember_large_results(tx.db, numbers, retention.LARGE_RESULT_MS)

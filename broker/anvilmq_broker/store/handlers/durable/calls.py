@@ -16,6 +16,7 @@ from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
 from anvilmq_broker.store.handlers.groups import deadlocks
 from anvilmq_broker.store.handlers.trees import subtrees
@@ -36,7 +37,7 @@ def record(
 ) -> None:
     """Turn children that have just been added into calls."""
     edges = [(caller.number, child.number, 0) for child in children.values()]
-    tx.db.run_rows("set_edges_held", edges)
+    sql.set_edges_held(tx.db, edges)
     ledger = Ledger(tx, [caller.number])
     details = Details(cancel_with_caller=cancel_with_caller)
     ledger.add(

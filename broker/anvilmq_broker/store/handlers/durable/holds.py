@@ -12,13 +12,13 @@ from anvilmq_broker.domain.jobs import checkpoints
 from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.jobs.transitions import requeue
 from anvilmq_broker.domain.messages.checkpoints import Kind
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.durable import failures
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Effect, Slot
 from anvilmq_broker.store.rows import checkpoint_rows
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.sql import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 _WORK: Final = (Kind.STEP, Kind.PATCH, *checkpoints.WAITS)
@@ -35,8 +35,8 @@ def record(tx: Transaction, jobs: Sequence[Job], reason: str) -> dict[int, int]:
     for job in jobs:
         if not job.on_hold:
             # An earlier hold that has ended must not lengthen this one.
-            tx.db.run("clear_blocked", job.number)
-    rows = tx.db.run_each("hold_jobs", [job.number for job in jobs], reason, tx.now_ms)
+            sql.clear_blocked(tx.db, job.number)
+    rows = sql.hold_jobs(tx.db, [job.number for job in jobs], reason, tx.now_ms)
     return {
         number: round(
             min(max(tx.now_ms - since_ms, _MIN_DELAY_MS), _MAX_DELAY_MS)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import checkpoints
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
 
@@ -36,18 +36,18 @@ class Ledger:
         self._tx = tx
         self.changed: dict[checkpoint_rows.Key, Checkpoint] = {}
         self._flagged: dict[int, list[int]] = {}
-        rows = tx.db.run_each("checkpoint_usage", sorted(set(numbers)))
+        rows = sql.checkpoint_usage(tx.db, sorted(set(numbers)))
         self.accounts = {
-            number: Account(
-                created_ms,
-                queue_id,
-                token,
-                last_token,
-                flags,
-                checkpoints.Usage(entries, size),
-                position,
+            row.id: Account(
+                row.created_ms,
+                row.queue_id,
+                row.token,
+                row.last_token,
+                row.traits,
+                checkpoints.Usage(row.entries, row.total_size),
+                row.next_position,
             )
-            for number, created_ms, queue_id, token, last_token, flags, entries, size, position in rows
+            for row in rows
         }
 
     def check(self, number: int, added: Sequence[Checkpoint]) -> Rejection | None:
@@ -95,7 +95,7 @@ class Ledger:
             self._tx.db, ((number, changed) for (number, _, _), changed in self.changed.items())
         )
         for flag, numbers in self._flagged.items():
-            self._tx.db.run_each("set_durable_flags", numbers, flag)
+            sql.set_durable_flags(self._tx.db, numbers, flag)
 
     def _set_flag(self, number: int, flag: int) -> None:
         if not (account := self.accounts[number]).flags & flag:

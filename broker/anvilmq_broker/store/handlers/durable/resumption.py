@@ -11,9 +11,9 @@ from anvilmq_broker.domain.flows.references import JSON
 from anvilmq_broker.domain.jobs import checkpoints
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, Status
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.rows import checkpoint_rows
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.sql import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 _ROW_BYTES: Final = 512
@@ -25,7 +25,7 @@ rows to load. It also covers the result of a call, so a larger result is not del
 def count_sizes(tx: Transaction, rows: Sequence[DeliveryRow]) -> None:
     """Include each job's checkpoints in its size."""
     if durable := {row.number: row for row in rows if row.flags & schema.DURABLE}:
-        for number, count, size in tx.db.run_each("checkpoint_sizes", list(durable)):
+        for number, count, size in sql.checkpoint_sizes(tx.db, list(durable)):
             durable[number].size += size + count * _ROW_BYTES
 
 
@@ -62,7 +62,7 @@ def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpo
 def _add_call_results(tx: Transaction, by_job: dict[int, list[Checkpoint]]) -> None:
     """Copy small results into the checkpoints of their calls, which saves the worker a request."""
     callers = [number for number, stored in by_job.items() if any(call.child for call in stored)]
-    rows = tx.db.run_each("call_results", callers, _ROW_BYTES) if callers else []
+    rows = sql.call_results(tx.db, callers, _ROW_BYTES) if callers else []
     results = {
         (number, name): (value or b"", content_type or JSON)
         for number, name, value, content_type in rows

@@ -22,7 +22,7 @@ from anvilmq_broker.domain.messages.checkpoints import (
     Status,
 )
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.protocol import Administered, Applied
 from anvilmq_broker.store.rows import checkpoint_rows
@@ -110,7 +110,7 @@ def _store_input(
         tx.staged.ended.add(job.token)
     if not job.durable:
         # The flag records that the job now has checkpoints.
-        tx.db.run_each("set_durable_flags", [job.number], schema.DURABLE)
+        sql.set_durable_flags(tx.db, [job.number], schema.DURABLE)
 
 
 def find_receivers(tx: Transaction, jobs: Sequence[Job], command: SendSignal) -> list[Job]:

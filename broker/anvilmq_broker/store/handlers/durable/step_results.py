@@ -20,6 +20,7 @@ from anvilmq_broker.domain.messages.checkpoints import (
     SaveSteps,
     Status,
 )
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
 from anvilmq_broker.store.protocol import Applied, Effect, StepsSaved
@@ -132,7 +133,7 @@ class _Outcomes:
     def write(self) -> list[Effect]:
         tx = self._tx
         if self._payloads:
-            tx.db.run_rows("set_payloads", list(self._payloads.items()))
+            sql.set_payloads(tx.db, list(self._payloads.items()))
         effects = suspensions.wake(tx, tx.load_many(sorted(self._woken))) if self._woken else []
         self._ledger.write()
         counts = self._counts.items()

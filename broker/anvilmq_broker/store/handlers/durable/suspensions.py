@@ -12,6 +12,7 @@ from anvilmq_broker.domain.jobs import checkpoints, lifecycle
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, Status
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
 from anvilmq_broker.store.protocol import Effect
@@ -98,9 +99,9 @@ def wake(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
 def wake_callers(tx: Transaction) -> list[Effect]:
     """Wake the jobs whose called children have just finished or been deleted."""
     children, tx.staged.ended_calls = tx.staged.ended_calls, []
-    numbers = sorted({number for (number,) in tx.db.run_each("callers_of", children)})
+    numbers = sorted({number for (number,) in sql.callers_of(tx.db, children)})
     callers = [job for job in tx.load_many(numbers) if job.is_suspended(tx.now_ms)]
-    rows = tx.db.run_each("unfinished_calls", [job.number for job in callers]) if callers else []
+    rows = sql.unfinished_calls(tx.db, [job.number for job in callers]) if callers else []
     delays_ms = {number: checkpoints.wake_delay_ms(count) for number, count in rows}
     changes = [
         lifecycle.wake(job, tx.context, delays_ms.get(job.number, 0))

@@ -21,7 +21,7 @@ from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, NewNode, RunSource
 from anvilmq_broker.domain.messages.long_calls import BulkAccepted, BulkFinished
 from anvilmq_broker.domain.schedules import localtime
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.deferred_work import InsertFlows, reserved_names
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
@@ -220,8 +220,6 @@ def create(
 def nodes_of(tx: Transaction, *roots: JobRef) -> list[Job]:
     """Load every node of these flows, parents first."""
     rows = (
-        tx.db.run_rows("flow_nodes", [(root.number, root.created_ms) for root in roots])
-        if roots
-        else []
+        sql.flow_nodes(tx.db, [(root.number, root.created_ms) for root in roots]) if roots else []
     )
     return tx.load_many(sorted(number for (number,) in rows))

@@ -15,7 +15,7 @@ from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import MergedFlow, MergeFlow, NewNode
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.changes import receipts, saving
@@ -106,7 +106,7 @@ def _find_replay(tx: Transaction, target: Job, nodes: Nodes) -> list[JobRef | No
         for index, node in enumerate(nodes)
         if node.parent in level
     }:
-        rows = tx.db.run_rows("children_by_key", list(wanted))
+        rows = sql.children_by_key(tx.db, list(wanted))
         level = {
             wanted[parent, key]: JobRef(number, created_ms)
             for parent, key, number, created_ms in rows
@@ -117,7 +117,7 @@ def _find_replay(tx: Transaction, target: Job, nodes: Nodes) -> list[JobRef | No
 
 def _check_size(tx: Transaction, target: Job, command: MergeFlow) -> Rejection | None:
     nodes = command.nodes
-    node_count, deepest = tx.db.run("flow_size", target.flow.number)[0] if target.flow else (1, 1)
+    node_count, deepest = sql.flow_size(tx.db, target.flow.number)[0] if target.flow else (1, 1)
     if target.flow and node_count + len(nodes) > tx.limits.max_flow_nodes:
         node_count -= flow_sizes.count_exempt(tx, target.flow.number)
     rejection = flow.check_size(nodes, tx.limits, target.level or 1, node_count, deepest)

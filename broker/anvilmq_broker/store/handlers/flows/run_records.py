@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.run_records import RunRecord, UpdateRunRecords
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows import run_record_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -14,7 +15,7 @@ from anvilmq_broker.store.transaction import Transaction
 def update(tx: Transaction, command: UpdateRunRecords) -> Applied:
     """Remove records, and then store others."""
     for record in command.remove:
-        tx.db.run("delete_run_record", record.namespace, record.name, record.uid)
+        sql.delete_run_record(tx.db, record.namespace, record.name, record.uid)
     records = {(record.namespace, record.name): record for record in command.store}
     if records:
         for stored in run_record_rows.find_all(tx.db, records):

@@ -10,6 +10,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import RunIf
 from anvilmq_broker.domain.state import FinishReason
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.running import reports
 from anvilmq_broker.store.rows import graph_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -56,9 +57,9 @@ class BypassWarnings:
     def _steps_of_same_graph(self, step: Job) -> list[bypasses.Links]:
         """Return the dependency links of the steps in this step's graph, except clean-up steps."""
         db = self._tx.db
-        ((_, owner),) = db.run_each("graphs_of_steps", [step.number])
+        ((_, owner),) = sql.graphs_of_steps(db, [step.number])
         if owner not in self._graphs:
-            outcomes = graph_rows.outcomes(db.run_each("step_outcomes", [owner]))[owner]
+            outcomes = graph_rows.outcomes(sql.step_outcomes(db, [owner]))[owner]
             numbers = sorted(outcome.number for outcome in outcomes if not outcome.cleanup)
             nodes = graph_rows.definitions(db, numbers)
             self._graphs[owner] = [_links(nodes[number]) for number in numbers if number in nodes]

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.flows import cleanup, graph
 from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, HELD, OWNER, UNRESOLVED, Job
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.protocol import Effect, Expires
 from anvilmq_broker.store.rows import graph_rows
@@ -78,18 +78,23 @@ def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
 
     This also records whether the flow still has such a waiter, and so needs further reviews.
     """
-    rows = tx.db.run("unfinished_nodes_of_flow", flow)
+    rows = sql.unfinished_nodes_of_flow(tx.db, flow)
     tx.staged.graph_work += len(rows) // graph_rows.ROWS_PER_UNIT
     children: _Children = defaultdict(list)
     cleaning = []
-    for number, parent, state, traits, started_at, expires_at in sorted(rows):
-        graph_flags = traits >> schema.GRAPH_SHIFT
+    for row in sorted(rows, key=lambda row: row.id):
+        graph_flags = row.traits >> schema.GRAPH_SHIFT
         node = _Node(
-            number, state, graph_flags, has_started=bool(started_at), has_timer=bool(expires_at)
+            row.id,
+            row.state,
+            graph_flags,
+            has_started=bool(row.started_at),
+            has_timer=bool(row.expires_at),
         )
-        children[parent].append(node)
+        if row.parent_id is not None:
+            children[row.parent_id].append(node)
         if node.graph_flags & CLEANING:
-            cleaning.append(number)
+            cleaning.append(row.id)
     effects: list[Effect] = []
     has_waiters = False
     for owner in cleaning:
@@ -134,7 +139,7 @@ def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]
     """
     # `left_ms` is the clean-up's remaining time, and is stored only while the clock is paused.
     # `pause_left_ms` is how much longer the clock may spend paused, over all of its pauses.
-    ((left_ms, pause_left_ms),) = tx.db.run("get_cleanup_clock", number)
+    ((left_ms, pause_left_ms),) = sql.get_cleanup_clock(tx.db, number)
     is_paused = left_ms is not None
     should_be_paused = bool(waiters)
     if is_paused == should_be_paused:
@@ -148,6 +153,6 @@ def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]
         clock = clock.paused(limit.wait_ms(is_nested=True) if limit else 0, tx.now_ms)
     else:
         clock = clock.resumed(tx.now_ms)
-    tx.db.run("set_cleanup_clock", number, clock.left_ms, clock.pause_left_ms)
+    sql.set_cleanup_clock(tx.db, number, clock.left_ms, clock.pause_left_ms)
     saving.save_without_events(tx, [(owner, replace(owner, expires_at_ms=clock.expires_at_ms))])
     return [Expires(number, clock.expires_at_ms)]

@@ -15,16 +15,16 @@ from anvilmq_broker.domain.flows import composition, flow, graph, template
 from anvilmq_broker.domain.flows.parameters import expects_string, is_null, without_nulls
 from anvilmq_broker.domain.flows.slots import with_header
 from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, UNRESOLVED, FlowPosition, Job
-from anvilmq_broker.domain.messages.flows import NewNode, RunSource
+from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import StepKind, StepOptions
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.graphs import creation, slots
 from anvilmq_broker.store.handlers.groups import deadlocks
 from anvilmq_broker.store.handlers.trees import flow_sizes
 from anvilmq_broker.store.protocol import Effect
-from anvilmq_broker.store.rows import graph_rows, template_rows, template_uses
+from anvilmq_broker.store.rows import graph_rows, run_sources, template_rows, template_uses
 from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT
 from anvilmq_broker.store.transaction import Transaction
 from anvilmq_common.references import SubstitutionError
@@ -135,7 +135,7 @@ class Expander:
         current = None if revisions.get(name) else self._find_current(name)
         if current and (current.spec.pins_runs or name not in revisions):
             template_uses.begin(tx.db, job.number, current)
-        tx.db.run("set_graph_definition", job.number, *graph_rows.encode(replace(node, step=step)))
+        sql.set_graph_definition(tx.db, job.number, *graph_rows.encode(replace(node, step=step)))
         creation.add(tx, writer, nodes, self._effects, job.origin, job, as_steps=True)
         self._flush(writer, nodes)
         cost = (
@@ -167,10 +167,10 @@ class Expander:
         if job.origin is not None:
             at_ms = job.origin.tick_ms
         else:
-            at_ms = self._tx.db.scalar("flow_run_time", job.flow.number) or job.flow.created_ms
+            at_ms = sql.flow_run_time(self._tx.db, job.flow.number) or job.flow.created_ms
         run = template.RunValues(ids.encode(job.created_ms, job.number), at_ms, call.zone)
-        if sources := self._tx.db.run("flow_source", job.flow.number):
-            run = run.like(RunSource(*sources[0]))
+        if (source := run_sources.find(self._tx.db, job.flow.number)) is not None:
+            run = run.like(source)
         # Rendering reads only the spec, so the other fields are placeholders.
         stored = template.Template(call.name, spec, content_hash="", created_ms=0, updated_ms=0)
         # A null parameter is dropped if it has a default, so that the default applies.
@@ -182,7 +182,7 @@ class Expander:
         """Count new nodes toward their flow's limits, unless they would exceed one."""
         assert parent.flow is not None
         root = parent.flow.number
-        size = self._sizes.get(root) or self._tx.db.run("flow_size", root)[0][0]
+        size = self._sizes.get(root) or sql.flow_size(self._tx.db, root)[0][0]
         new_size = size - 1 + count
         if new_size > self._tx.limits.max_flow_nodes:
             new_size -= self._count_exempt(root)

@@ -12,6 +12,7 @@ from anvilmq_broker.domain.flows.references import Source
 from anvilmq_broker.domain.flows.step_rules import Outcome
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.graphs import StepOptions
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.rows import graph_rows
 from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT, ROWS_PER_UNIT
 from anvilmq_broker.store.transaction import Transaction
@@ -47,7 +48,7 @@ def load(
 
 def results(tx: Transaction, numbers: set[int]) -> dict[int, Source]:
     """Return the results of completed jobs."""
-    rows = tx.db.run_each("get_results", sorted(numbers)) if numbers else []
+    rows = sql.get_results(tx.db, sorted(numbers)) if numbers else []
     # To a reference, empty bytes are no result.
     stored = {
         number: Source(data, content_type or "") for number, data, content_type in rows if data
@@ -56,10 +57,10 @@ def results(tx: Transaction, numbers: set[int]) -> dict[int, Source]:
 
 
 def _of_flow(tx: Transaction, job: Job) -> dict[str, Any]:
-    ((_, number),) = tx.db.run_each("graphs_of_steps", [job.number])
+    ((_, number),) = sql.graphs_of_steps(tx.db, [job.number])
     (owner,) = tx.load_many([number])
     failed = cleanup.failures(
-        owner, graph_rows.outcomes(tx.db.run_each("step_outcomes", [number]))[number]
+        owner, graph_rows.outcomes(sql.step_outcomes(tx.db, [number]))[number]
     )
     jobs = _unsuccessful(tx, failed[:MAX_ERRORS])
     state, error = cleanup.outcome(owner, failed, jobs.get(failed[0].number) if failed else None)
@@ -77,7 +78,7 @@ def _of_items(tx: Transaction, loop: Outcome) -> list[dict[str, Any]]:
     values = graph_rows.items(tx.db, [loop.number]).get(loop.number, [])
     stored = {
         item.name: item
-        for item in graph_rows.outcomes(tx.db.run_each("item_outcomes", [loop.number]))[loop.number]
+        for item in graph_rows.outcomes(sql.item_outcomes(tx.db, [loop.number]))[loop.number]
     }
     items = [stored.get(str(index), Outcome(0, str(index))) for index in range(len(values))]
     if loop.completed and len(stored) < len(values):

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.deferred_work import AdvanceGraphs
 from anvilmq_broker.store.handlers.changes import damage
 from anvilmq_broker.store.handlers.graphs import slots
@@ -35,7 +36,7 @@ def advance(tx: Transaction) -> list[Effect]:
             slots.release_finished(tx)
         if staged.finished_steps:
             staged.graph_nodes.update(
-                row[0] for row in tx.db.run_each("graph_dependents", staged.finished_steps)
+                row[0] for row in sql.graph_dependents(tx.db, staged.finished_steps)
             )
             staged.finished_steps = []
         if not staged.graph_nodes:
@@ -78,7 +79,7 @@ def _take_ready(tx: Transaction) -> list[int]:
     staged.graph_work += len(candidates) // ROWS_PER_UNIT
     numbers: list[int] = []
     units = 0
-    for number, weight, children in sorted(tx.db.run_each("ready_graph_nodes", candidates)):
+    for number, weight, children in sorted(sql.ready_graph_nodes(tx.db, candidates)):
         if numbers and (tx.is_isolating or staged.graph_work + units >= BUDGET):
             staged.graph_nodes.add(number)
         else:

@@ -14,6 +14,7 @@ from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.checkpoints import SendSignal, SentSignal
 from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.durable import signals
 from anvilmq_broker.store.handlers.trees import subtrees
@@ -100,7 +101,7 @@ def _send_to_handlers(tx: Transaction, target: Job, command: SendSignal) -> Appl
 def find_step(tx: Transaction, target: Job, name: str) -> Job | Rejection:
     """Return the signal step with this name. `target` is the flow's root or the step itself."""
     assert target.flow is not None
-    rows = tx.db.run("graph_step_named", target.flow.number, name)
+    rows = sql.graph_step_named(tx.db, target.flow.number, name)
     named = {
         number: owner
         for number, info, owner in rows

@@ -18,6 +18,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import slots
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.deferred_work import ReviewSlots
 from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.rows.run_limits import CurrentLimits
@@ -33,7 +34,7 @@ def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejectio
     """Reject a nested or called run that needs an outer run's slot, because they could deadlock."""
     if limit is None:
         return None
-    enclosing_slots = {slot for _, slot, _ in tx.db.run("slots_around", job.number)}
+    enclosing_slots = {slot for _, slot, _ in sql.slots_around(tx.db, job.number)}
     if slots.digest(limit) not in enclosing_slots:
         return None
     message = "it needs the same slot as a run that contains or calls it; give it another concurrency name or key"
@@ -43,14 +44,14 @@ def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejectio
 def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
     """Request a slot for a graph, and return whether it may start. If not, it waits in line."""
     # None if the graph neither holds a slot nor is in line.
-    held = tx.db.scalar("holds_slot", job.number)
+    held = sql.holds_slot(tx.db, job.number)
     if held is not None:
         return bool(held)
     limits = CurrentLimits(tx.db)
     if limits.max_holders(limit.template, limit.limit) is None:
         return True  # The template no longer has a limit.
     slot = slots.digest(limit)
-    tx.db.run("join_slot_line", job.number, slot, limit.template, limit.limit, tx.now_ms)
+    sql.join_slot_line(tx.db, job.number, slot, limit.template, limit.limit, tx.now_ms)
     tx.staged.run_slot_watches[job.number] = True
     granted = _grant(tx, slot, limits)
     # Any other graphs that got a slot must be examined, so that they start too.
@@ -60,9 +61,9 @@ def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
 
 def has_room(tx: Transaction, slot: str, runs: int, max_holders: int) -> bool:
     """Return whether `runs` more runs could all get a slot now, without overtaking a waiter."""
-    if tx.db.run("first_slot_waiters", slot, 1):
+    if sql.first_slot_waiters(tx.db, slot, 1):
         return False
-    holders: int = tx.db.scalar("count_slot_holders", slot)
+    holders: int = sql.count_slot_holders(tx.db, slot)
     return holders + runs <= max_holders
 
 
@@ -71,7 +72,7 @@ def jobs_in_held_slots(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
     nodes = [job.number for job in jobs if job.flow is not None]
     if not nodes or not tx.has_run_slots:
         return set()
-    return {number for (number,) in tx.db.run_each("jobs_in_held_slots", nodes)}
+    return {number for (number,) in sql.jobs_in_held_slots(tx.db, nodes)}
 
 
 def release_finished(tx: Transaction) -> None:
@@ -86,14 +87,14 @@ def release_finished(tx: Transaction) -> None:
     for number in ended:
         staged.run_slot_watches[number] = False
     finished = []
-    for graph, holds_slot in tx.db.run_each("slots_watching", ended):
+    for graph, holds_slot in sql.slots_watching(tx.db, ended):
         # A graph that is still in line watches its own job. That job ended before any step started,
         # so there is no unfinished job to look for.
-        remaining = tx.db.scalar("unfinished_job_of_graph", graph) if holds_slot else None
+        remaining = sql.unfinished_job_of_graph(tx.db, graph) if holds_slot else None
         if remaining is None:
             finished.append(graph)
         else:
-            tx.db.run("set_slot_watch", graph, remaining)
+            sql.set_slot_watch(tx.db, graph, remaining)
             staged.run_slot_watches[remaining] = True
     release(tx, finished)
 
@@ -102,11 +103,11 @@ def release(tx: Transaction, graphs: Sequence[int]) -> None:
     """Remove graphs from their slots or lines, and grant the freed slots to the next waiters."""
     if not graphs:
         return
-    freed = {slot for (slot,) in tx.db.run_each("delete_slots", graphs)}
+    freed = {slot for (slot,) in sql.delete_slots(tx.db, graphs)}
     if freed and tx.staged.pinned:
         # Some finished jobs of these runs were exempt from retention (pinned) while the runs held
         # their slots. Retention may now delete them.
-        pinned = {number for (number,) in tx.db.run_each("pinned_jobs_of_graphs", graphs)}
+        pinned = {number for (number,) in sql.pinned_jobs_of_graphs(tx.db, graphs)}
         if pinned:
             pins.unpin(tx, sorted(pinned))
     limits = CurrentLimits(tx.db)
@@ -123,7 +124,7 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
     """
     if not tx.has_run_slots:
         return
-    rows = tx.db.run("slots_page", task.after, _ROWS_PER_REVIEW)
+    rows = sql.slots_page(tx.db, task.after, _ROWS_PER_REVIEW)
     # The position at which the next task continues, or None if this is the last.
     next_after: int | None = None
     if len(rows) == _ROWS_PER_REVIEW:
@@ -157,18 +158,18 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
 
 def _grant(tx: Transaction, slot: str, limits: CurrentLimits) -> set[int]:
     """Give slots to the first waiters while their templates' limits allow. Return those graphs."""
-    holders = tx.db.scalar("count_slot_holders", slot)
+    holders = sql.count_slot_holders(tx.db, slot)
     granted: set[int] = set()
     while True:
         admitted = []
-        for graph, template, own_limit in tx.db.run("first_slot_waiters", slot, _WAITERS_PER_READ):
+        for graph, template, own_limit in sql.first_slot_waiters(tx.db, slot, _WAITERS_PER_READ):
             max_holders = limits.max_holders(template, own_limit)
             if max_holders is not None and holders >= max_holders:
                 break
             admitted.append(graph)
             holders += 1
         if admitted:
-            tx.db.run_each("grant_slots", admitted)
+            sql.grant_slots(tx.db, admitted)
         granted.update(admitted)
         if len(admitted) < _WAITERS_PER_READ:
             return granted

@@ -19,7 +19,7 @@ from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import CLEANING, OWNER, UNRESOLVED, Change, Job
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import RunLimit, StepKind, StepOptions
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.graphs import cleanup_clocks, expansion, outcomes, slots
 from anvilmq_broker.store.handlers.graphs.bypassed_steps import BypassWarnings
@@ -103,17 +103,17 @@ class Wave:
         # can act on. Other loops read all of their items.
         running_loops = {job.number for job in loops if _is_running_items(job)}
         other_loops = [job.number for job in loops if job.number not in running_loops]
-        item_rows = tx.db.run_each("item_outcomes", other_loops) if other_loops else []
+        item_rows = sql.item_outcomes(tx.db, other_loops) if other_loops else []
         self._loop_progress = {
             number: self._load_progress(number, steps[number]) for number in running_loops
         }
-        dependency_rows = tx.db.run_each("dependency_outcomes", dependents) if dependents else []
+        dependency_rows = sql.dependency_outcomes(tx.db, dependents) if dependents else []
         self._dependencies = graph_rows.outcomes(dependency_rows)
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
         # A graph's default result includes only its last completed steps. These steps are not last,
         # because a completed step depends on them. Clean-up steps do not count as dependents.
         self._with_completed_dependent = {
-            number for _, number, *_, completed_dependent in step_rows if completed_dependent
+            row.job_id for row in step_rows if row.completed_dependent
         }
         # An approval is a SIGNAL step, which stores the signals that it receives as checkpoints. A
         # job's `durable` flag is set once it has a checkpoint.
@@ -124,7 +124,7 @@ class Wave:
         ]
         self._signals = checkpoint_rows.load(tx.db, signalled, steps=False) if signalled else {}
         self._changes: list[Change] = []
-        self._payloads: list[Row] = []
+        self._payloads: list[tuple[int, bytes]] = []
         self._effects: list[Effect] = []
         self._bypass_warnings = BypassWarnings(tx)
         self._expander = expansion.Expander(tx, self._effects)
@@ -160,7 +160,7 @@ class Wave:
         """Write the payloads and job changes that the tasks produced, and return the effects."""
         tx = self._tx
         if self._payloads:
-            tx.db.run_rows("set_payloads", self._payloads)
+            sql.set_payloads(tx.db, self._payloads)
         self._cancel_descendants_of_unrun_steps()
         changes = saving.ChangeBuffer(tx, [change.before for change in self._changes])
         for change in self._changes:
@@ -169,7 +169,7 @@ class Wave:
         # The changes may pause or resume the time limit of a graph's clean-up.
         return effects + cleanup_clocks.review(tx, self._jobs.values())
 
-    def _load_step_rows(self, steps: Mapping[int, StepOptions]) -> Sequence[Row]:
+    def _load_step_rows(self, steps: Mapping[int, StepOptions]) -> Sequence[sql.StepOutcomeRow]:
         """Load a row with the outcome of each step, for the graphs in this wave that need them.
 
         `steps` has the definition of each node in the wave, by job number.
@@ -179,22 +179,22 @@ class Wave:
         ]
         if not owners:
             return []
-        return self._tx.db.run_each("step_outcomes", owners)
+        return sql.step_outcomes(self._tx.db, owners)
 
     def _load_progress(self, loop: int, step: StepOptions) -> tuple[int, dict[int, str]]:
         """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to
         skip or release.
         """
         db = self._tx.db
-        failures = 0 if step.max_failures is None else db.scalar("count_failed_items", loop)
+        failures = 0 if step.max_failures is None else sql.count_failed_items(db, loop)
         if failures > (step.max_failures or 0):
-            return failures, dict(db.run("unstarted_items", loop))
+            return failures, dict(sql.unstarted_items(db, loop))
         free = (
-            step.parallelism - db.scalar("count_released_items", loop)
+            step.parallelism - sql.count_released_items(db, loop)
             if step.parallelism
             else self._units + 1
         )
-        rows = db.run("held_items", loop, min(free, self._units + 1)) if free > 0 else []
+        rows = sql.held_items(db, loop, min(free, self._units + 1)) if free > 0 else []
         return 0, dict(rows)
 
     def _cancel_descendants_of_unrun_steps(self) -> None:
@@ -515,7 +515,7 @@ class Wave:
         self._tx.staged.graph_nodes.add(job.number)
 
     def _open_item(self, job: Job, node: NewNode) -> None:
-        ((_, parameters),) = self._tx.db.run_each("get_payloads", [job.number])
+        ((_, parameters),) = sql.get_payloads(self._tx.db, [job.number])
         self._open(job, replace(node, job=replace(node.job, data=parameters)), parameters)
 
     def _open(self, job: Job, node: NewNode, parameters: bytes) -> None:

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction
 
 _MAX_LENGTH: Final = 32
@@ -41,7 +42,7 @@ def check(tx: Transaction, parent: Job, nodes: Sequence[NewNode]) -> Rejection |
             return flow.with_node_path(
                 Rejection("INVALID_FIELD", message, "group_id"), nodes, index, "children"
             )
-        rows = tx.db.run_rows("awaited_groups", [(*group, index) for group, index in level.items()])
+        rows = sql.awaited_groups(tx.db, [(*group, index) for group, index in level.items()])
         if not (
             level := {
                 (queue, group): index
@@ -57,9 +58,9 @@ def check(tx: Transaction, parent: Job, nodes: Sequence[NewNode]) -> Rejection |
 def _blocked_groups(tx: Transaction, job: Job) -> set[_Group]:
     """Return the groups of a job, and of the jobs that are waiting for it in calls of their own."""
     holders = [job]
-    while job.level > 1 and (edges := tx.db.run_each("ancestor_edges", [job.number])):
+    while job.level > 1 and (edges := sql.ancestor_edges(tx.db, [job.number])):
         (parent,) = tx.load_many(
-            [next(parent for parent, child, *_ in edges if child == job.number)]
+            [next(edge.parent_id for edge in edges if edge.child_id == job.number)]
         )
         if parent.terminal:
             break

@@ -9,9 +9,10 @@ from __future__ import annotations
 from itertools import takewhile, zip_longest
 
 from anvilmq_broker.domain.queues.groups import Group
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Queue
-from anvilmq_broker.store.rows import group_rows
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.rows import group_rows, job_rows
+from anvilmq_broker.store.sql import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -29,10 +30,7 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
         return []
     even_share = (limit + len(spare) - 1) // len(spare)  # The division rounds up.
     rows_per_group = min(max(spare.values()), even_share)
-    rows = [
-        DeliveryRow(*row)
-        for row in tx.db.run_each("claim_followers", list(spare), queue.id, rows_per_group)
-    ]
+    rows = sql.claim_followers(tx.db, list(spare), queue.id, rows_per_group)
     by_group: dict[str | None, list[DeliveryRow]] = {head.group_id: [] for head in heads}
     for row in sorted(rows, key=lambda row: (row.order_key, row.number)):
         by_group[row.group_id].append(row)
@@ -45,7 +43,7 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
     if followers:
         # A job that was queued while its group's concurrency was 1 has the `solo` flag. A unique
         # index allows only one active solo job per group, so clear the flag.
-        tx.db.run_each("clear_solo", [row.number for row in followers])
+        sql.clear_solo(tx.db, [row.number for row in followers])
     return followers
 
 
@@ -61,6 +59,6 @@ def _startable(
 ) -> list[DeliveryRow]:
     def can_start(row: DeliveryRow) -> bool:
         is_due = group.due_at(row.run_at, row.order_key or 0) <= now_ms
-        return row.priority == priority and is_due and not row.has_expired(now_ms)
+        return row.priority == priority and is_due and not job_rows.has_expired(row, now_ms)
 
     return list(takewhile(can_start, rows))

@@ -20,14 +20,13 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.groups import Group, GroupState, QueueEntry, has_lost_its_turn
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.cache import Queue
-from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.deferred_work import RecomputeGroups
 from anvilmq_broker.store.ready_queue import NEVER, UNKNOWN
 from anvilmq_broker.store.rows import group_rows
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
 from anvilmq_broker.store.schema import count_key
+from anvilmq_broker.store.sql import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 _PAGE_SIZE: Final = 1_000
@@ -87,7 +86,7 @@ def record_failures(tx: Transaction, unsuccessful: Sequence[Job]) -> None:
         oldest[key] = min(job.number, oldest.get(key, job.number))
     if oldest:
         rows = [(*key, number) for key, number in oldest.items()]
-        tx.db.run_rows("note_group_failures", rows, tx.now_ms)
+        sql.note_group_failures(tx.db, rows, tx.now_ms)
     if failed := [job for job in unsuccessful if job.state is State.FAILED]:
         _halt(tx, failed)
 
@@ -98,7 +97,7 @@ def _halt(tx: Transaction, failed: Sequence[Job]) -> None:
     for job in failed:
         first.setdefault((tx.get_or_create_queue(job.queue).id, job.group_id), job)
     rows = [(*key, job.number, job.created_ms) for key, job in first.items()]
-    for key in sorted(tx.db.run_rows("halt_groups", rows, tx.now_ms)):
+    for key in sorted(sql.halt_groups(tx.db, rows, tx.now_ms)):
         job = first[key]
         tx.log.add_control(
             events.Kind.GROUP_HALTED, job.queue, job.group_id, (job.number, job.created_ms)
@@ -118,10 +117,10 @@ def apply_settings(
     if after.group_concurrency != before.group_concurrency:
         low, high = sorted((before.group_concurrency, after.group_concurrency))
         # Only a group that is full under one limit but not under the other can change its state.
-        affected_groups = tx.db.run("groups_with_active_between", queue.id, low, high)
+        affected_groups = sql.groups_with_active_between(tx.db, queue.id, low, high)
         _recompute_pages(tx, queue, affected_groups)
         # Suspended jobs also take places, but may be too many for one transaction.
-        affects_suspended = bool(tx.db.run("any_suspended_member", queue.id))
+        affects_suspended = bool(sql.any_suspended_member(tx.db, queue.id))
     timing_changed = rate_changed or after.ordering_delay_ms != before.ordering_delay_ms
     if (timing_changed or affects_suspended) and tx.has_groups(queue.id):
         recompute_all(tx, queue)
@@ -145,7 +144,7 @@ def postpone_early_heads(tx: Transaction, queue: Queue, heads: Sequence[Delivery
 def delete_empty(tx: Transaction, queue: Queue, limit: int) -> bool:
     """Delete up to `limit` empty groups and their settings. Return whether more may remain."""
     refresh(tx)
-    deleted = tx.db.run("delete_groups_of_queue", queue.id, limit)
+    deleted = sql.delete_groups_of_queue(tx.db, queue.id, limit)
     for (state,), count in Counter(deleted).items():
         adjust_count(tx, queue, state, -count)
     return len(deleted) == limit
@@ -157,7 +156,7 @@ def recompute_page(tx: Transaction, task: RecomputeGroups) -> None:
     queue = tx.find_queue(task.queue)
     if queue is None:
         return
-    rows = tx.db.run("groups_from", queue.id, task.first_group, _PAGE_SIZE + 1)
+    rows = sql.groups_from(tx.db, queue.id, task.first_group, _PAGE_SIZE + 1)
     _recompute_pages(tx, queue, rows[:_PAGE_SIZE])
     if len(rows) > _PAGE_SIZE:
         next_group, _ = rows[-1]
@@ -188,9 +187,7 @@ def _serve_serial(tx: Transaction, queue: Queue, sequences: Mapping[str, int]) -
     if not is_serial(tx.controls(queue).settings):
         return ()
     states = map(int, (GroupState.READY, GroupState.BUSY, GroupState.NO_BACKLOG))
-    served = dict[str, int](
-        tx.db.run_pairs("serve_serial_groups", sequences, queue.id, tx.now_ms, *states)
-    )
+    served = dict[str, int](sql.serve_serial_groups(tx.db, sequences, queue.id, tx.now_ms, *states))
     adjust_count(tx, queue, GroupState.READY, -len(served))
     for state, count in Counter(served.values()).items():
         adjust_count(tx, queue, state, count)
@@ -204,7 +201,7 @@ def _delete_finished(tx: Transaction, queue: Queue, changes: Mapping[str, int]) 
     shrunk = [group_id for group_id, change in changes.items() if change == -1]
     if not shrunk or tx.controls(queue).settings.group_rate_limit.max:
         return []
-    deleted = tx.db.run_each("delete_finished_groups", shrunk, queue.id, int(GroupState.NO_BACKLOG))
+    deleted = sql.delete_finished_groups(tx.db, shrunk, queue.id, int(GroupState.NO_BACKLOG))
     adjust_count(tx, queue, GroupState.NO_BACKLOG, -len(deleted))
     return [group_id for (group_id,) in deleted]
 
@@ -215,8 +212,10 @@ def adjust_count(tx: Transaction, queue: Queue, state: int, change: int) -> None
         tx.staged.group_counts[key] = tx.groups_in(key) + change
 
 
-def _recompute_pages(tx: Transaction, queue: Queue, rows: Iterable[Row]) -> None:
-    group_ids = (group_id for group_id, *_ in rows)
+def _recompute_pages(
+    tx: Transaction, queue: Queue, rows: Iterable[tuple[str] | tuple[str, int]]
+) -> None:
+    group_ids = (row[0] for row in rows)
     while page := dict.fromkeys(islice(group_ids, _PAGE_SIZE), 0):
         _recompute(tx, queue, page, {})
 
@@ -260,9 +259,9 @@ class _Writes:
         self._tx = tx
         self._queue = queue
         self._dequeued: list[int] = []
-        self._enqueued: list[Row] = []
-        self._saved: list[Row] = []
-        self._deleted: list[Row] = []
+        self._enqueued: list[tuple[int, int, int, int]] = []
+        self._saved: list[sql.SaveGroupsInput] = []
+        self._deleted: list[tuple[int, str]] = []
         self._count_changes = [0] * len(GroupState)
         self.earliest = NEVER
 
@@ -285,25 +284,33 @@ class _Writes:
         else:
             starts = group.recent_starts
             rate_at, packed_starts = group_rows.pack_starts(starts) if starts else (0, None)
-            self._saved.append((
-                group.group_id, group.members, int(state), group.served_at, group.served_seq,
-                rate_at, packed_starts, expires_at,
-            ))  # fmt: skip
+            self._saved.append(
+                sql.SaveGroupsInput(
+                    group_id=group.group_id,
+                    members=group.members,
+                    state=int(state),
+                    served_at=group.served_at,
+                    served_seq=group.served_seq,
+                    rate_at=rate_at,
+                    recent_starts=packed_starts,
+                    expires_at=expires_at,
+                )
+            )
 
     def flush(self) -> None:
         tx, queue, staged = self._tx, self._queue, self._tx.staged
         if self._dequeued:
-            tx.db.run_each("dequeue_heads", self._dequeued)
+            sql.dequeue_heads(tx.db, self._dequeued)
             tx.set_next_ready_at(queue, UNKNOWN)
         if self._enqueued:
-            tx.db.run_rows("enqueue_heads", self._enqueued)
+            sql.enqueue_heads(tx.db, self._enqueued)
             tx.mark_queued(queue, self.earliest)
             staged.queued_heads[queue.name] = min(
                 self.earliest, staged.queued_heads.get(queue.name, NEVER)
             )
         if self._saved:
-            tx.db.run_rows("save_groups", self._saved, queue.id)
+            sql.save_groups(tx.db, self._saved, queue.id)
         if self._deleted:
-            tx.db.run_rows("delete_groups", self._deleted)
+            sql.delete_groups(tx.db, self._deleted)
         for state, change in enumerate(self._count_changes):
             adjust_count(tx, queue, state, change)

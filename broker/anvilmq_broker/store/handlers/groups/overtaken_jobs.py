@@ -15,6 +15,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues.dead_letters import FailedJob
 from anvilmq_broker.domain.queues.groups import has_lost_its_turn
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction
 
 CAUSE: Final = "overtaken"
@@ -92,8 +93,17 @@ def _find(tx: Transaction, jobs: Sequence[_Ended], *, by_filter: bool) -> set[in
         return set()
     queues = {job.queue: tx.find_queue(job.queue) for job in jobs}
     keys = {(queue.id, job.group_id) for job in jobs if (queue := queues[job.queue]) is not None}
-    rows = tx.db.run_rows("group_failures", sorted(keys)) if keys else []
-    by_group = {(queue_id, group_id): _Failures(*fields) for queue_id, group_id, *fields in rows}
+    rows = sql.group_failures(tx.db, sorted(keys)) if keys else []
+    by_group = {
+        (row.queue_id, row.group_id): _Failures(
+            own_concurrency=row.concurrency,
+            halted_by=row.halted_by,
+            first_failed=row.first_failed,
+            first_failed_at=row.first_failed_at,
+            previous_failed=row.previous_failed,
+        )
+        for row in rows
+    }
     overtaken = set()
     for job in jobs:
         queue = queues[job.queue]

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.state import TERMINAL
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import time_shifts
 from anvilmq_broker.store.handlers.queues import settings
@@ -30,7 +30,7 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
     shift = time_shifts.load(tx.db) or time_shifts.Shift(tx.cache.now_ms, tx.now_ms, back_ms)
     while not shift.is_finished:
         shift = time_shifts.advance(tx.db, shift)
-    tx.db.run("clear_time_shift")
+    sql.clear_time_shift(tx.db)
     # The sizes are ordered by finish times, which have just moved.
     tx.cache.history_sizes.clear()
     tx.cache.due_histories.clear()

@@ -17,12 +17,10 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Mapping
-from operator import itemgetter
 from typing import Final
 
 from anvilmq_broker.domain.messages.maintenance import Pruned
-from anvilmq_broker.store import expendable_events, retention_timers
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import expendable_events, retention_timers, sql
 from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.handlers.maintenance import (
     expired_jobs,
@@ -55,7 +53,7 @@ def free_space(tx: Transaction) -> Pruned:
     return outcome + Pruned(more=tx.db.bytes_to_free(refresh=True) > 0)
 
 
-def delete_jobs(tx: Transaction, rows: list[Row]) -> Pruned:
+def delete_jobs(tx: Transaction, rows: list[sql.PruningRow]) -> Pruned:
     """Delete completed jobs early."""
     deleted = expired_jobs.delete_or_pin(tx, rows)
     return Pruned(more=deleted.leaves_work, early=deleted.job_count)
@@ -86,44 +84,44 @@ def _delete_oldest_events(tx: Transaction) -> int:
     return sum(row.event_count for row in rows)
 
 
-def _oldest_jobs(tx: Transaction, limits: Mapping[int, int], wanted: int) -> list[Row]:
+def _oldest_jobs(tx: Transaction, limits: Mapping[int, int], wanted: int) -> list[sql.PruningRow]:
     """Return the oldest completed jobs across queues, until they free `wanted` bytes.
 
     `limits` has the number of jobs that each (queue, state) key may lose.
     """
     wanted = max(wanted, _MIN_FREED_BYTES)
-    firsts = tx.db.run_each("first_finished", list(limits)) if limits else []
+    firsts = sql.first_finished(tx.db, list(limits)) if limits else []
     oldest = sorted((at_ms, key) for key, at_ms in firsts if at_ms is not None)
     page = MAX_FREED_JOBS // max(1, min(len(oldest), _MAX_QUEUES_PER_PASS))
     pages = [
-        tx.db.run("oldest_completed_sizes", queue_of(key), min(page, limits[key]))
+        sql.oldest_completed_sizes(tx.db, queue_of(key), min(page, limits[key]))
         for _, key in oldest[:_MAX_QUEUES_PER_PASS]
     ]
     # After this time, a job that was not read could be older than one that was.
-    unread = [rows[-1][0] for rows in pages if len(rows) == page] + [
+    unread = [rows[-1].finished_at for rows in pages if len(rows) == page] + [
         at_ms for at_ms, _ in oldest[len(pages) :]
     ]
-    horizon_ms, selected = min(unread, default=math.inf), list[Row]()
-    for finished_ms, size, *row in heapq.merge(*pages, key=itemgetter(0)):
-        if wanted <= 0 or finished_ms > horizon_ms:
+    horizon_ms, selected = min(unread, default=math.inf), list[sql.PruningRow]()
+    for row in heapq.merge(*pages, key=lambda row: row.finished_at):
+        if wanted <= 0 or row.finished_at > horizon_ms:
             break
-        wanted -= size + _ROW_BYTES
-        selected.append(tuple(row))
+        wanted -= row.stored_bytes + _ROW_BYTES
+        selected.append(row)
     return selected
 
 
-def _expendable_kept_jobs(tx: Transaction, wanted: int) -> list[Row]:
+def _expendable_kept_jobs(tx: Transaction, wanted: int) -> list[sql.PruningRow]:
     """Unpin and return completed jobs kept for their graphs, until they free enough space."""
-    selected: list[Row] = []
+    selected: list[sql.PruningRow] = []
     for key in retention_timers.expendable_pinned_keys(tx.cache, tx):
         if wanted <= 0 or len(selected) == MAX_FREED_JOBS:
             break
         page = MAX_FREED_JOBS - len(selected)
-        for size, *row in tx.db.run("kept_completed_sizes", queue_of(key), page):
+        for row in sql.kept_completed_sizes(tx.db, queue_of(key), page):
             if wanted <= 0:
                 break
-            wanted -= size + _ROW_BYTES
-            selected.append(tuple(row))
+            wanted -= row.stored_bytes + _ROW_BYTES
+            selected.append(row)
     if selected:
-        pins.unpin(tx, sorted(number for number, *_ in selected))
+        pins.unpin(tx, sorted(row.id for row in selected))
     return selected

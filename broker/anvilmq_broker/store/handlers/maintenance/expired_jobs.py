@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import letters, pins
 from anvilmq_broker.store.handlers.deleting import deletion_sizes, removed_jobs
 from anvilmq_broker.store.rows import old_failure_rows
@@ -39,12 +39,12 @@ class Deleted(NamedTuple):
         return self.has_unpinned or self.is_partial
 
 
-def delete_or_pin(tx: Transaction, rows: list[Row]) -> Deleted:
+def delete_or_pin(tx: Transaction, rows: list[sql.PruningRow]) -> Deleted:
     """Delete the expired jobs that nothing needs, and pin the others, as far as they fit."""
     large_results = removed_jobs.recent_large_results(
-        tx, [number for number, _, _, _, _, is_remembered, _ in rows if is_remembered]
+        tx, [row.id for row in rows if row.is_remembered]
     )
-    fitting = deletion_sizes.count_fitting(tx, [row[0] for row in rows], large_results)
+    fitting = deletion_sizes.count_fitting(tx, [row.id for row in rows], large_results)
     is_partial = fitting < len(rows)
     rows = rows[:fitting]
     deleted: list[int] = []
@@ -57,23 +57,23 @@ def delete_or_pin(tx: Transaction, rows: list[Row]) -> Deleted:
     # but the rows' `is_needed` column does not check for them.
     in_slots: set[int] = set()
     if tx.has_run_slots:
-        candidates = [number for number, is_needed, *_ in rows if not is_needed]
+        candidates = [row.id for row in rows if not row.is_needed]
         if candidates:
-            in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", candidates)}
-    for number, is_needed, queue_id, state, prune_at, is_remembered, level in rows:
-        if is_needed or number in in_slots:
-            needed.append(number)
+            in_slots = {number for (number,) in sql.parents_in_slots(tx.db, candidates)}
+    for row in rows:
+        if row.is_needed or row.id in in_slots:
+            needed.append(row.id)
         else:
-            deleted.append(number)
-            if is_remembered:
-                remembered.append(number)
-            if level:
-                deleted_nodes.append(number)
-            if state == State.FAILED:
-                failed.append(number)
-            pins.uncount(tx, queue_id, state, prune_at, pinned=0)
+            deleted.append(row.id)
+            if row.is_remembered:
+                remembered.append(row.id)
+            if row.level:
+                deleted_nodes.append(row.id)
+            if row.state == State.FAILED:
+                failed.append(row.id)
+            pins.uncount(tx, row.queue_id, row.state, row.prune_at, pinned=0)
     if needed:
-        pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
+        pins.count_pinned(tx, sql.pin_children(tx.db, needed), 1)
     if not deleted:
         return Deleted(is_partial=is_partial)
     unpinned = pins.unpin_children(tx, deleted_nodes)
@@ -84,11 +84,11 @@ def delete_or_pin(tx: Transaction, rows: list[Row]) -> Deleted:
     letters.add_before_deletion(tx, deleted)
     old_failure_rows.forget(tx.db, tx.staged, failed)
     delete_records(tx, deleted)
-    tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
+    sql.delete_jobs(tx.db, deleted, expect=len(deleted))
     return Deleted(len(deleted), unpinned, is_partial)
 
 
 def delete_records(tx: Transaction, numbers: Sequence[int]) -> None:
     """Delete the logs and checkpoints of jobs, which no foreign key deletes with them."""
-    tx.db.run_each("delete_logs", numbers)
-    tx.db.run_each("delete_checkpoints", numbers)
+    sql.delete_logs(tx.db, numbers)
+    sql.delete_checkpoints(tx.db, numbers)

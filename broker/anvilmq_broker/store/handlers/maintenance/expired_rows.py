@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable, Sequence
 
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.store import retention_timers
-from anvilmq_broker.store.db.protocol import Row, Scalar
+from anvilmq_broker.store import retention_timers, sql
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.handlers.deleting import deletion_sizes
 from anvilmq_broker.store.handlers.maintenance import expired_jobs, tick_retention
 from anvilmq_broker.store.retention_timers import RowKind
 from anvilmq_broker.store.rows import bookkeeping
 from anvilmq_broker.store.transaction import Transaction
 
-_OWNED_BY_QUEUES: Final = (
-    (RowKind.GROUPS, "expired_groups", "delete_groups"),
-    (RowKind.RECEIPTS, "expired_receipts", "delete_receipts"),
-    (RowKind.RESERVATIONS, "expired_reservations", "delete_reservations"),
-)
-"""Each kind with the statements that find and delete its rows, whose keys start with a queue ID."""
+type _Delete[Key] = Callable[[Database, Sequence[Key]], None]
+"""A statement that deletes rows by their keys."""
 
 
 class Sweep:
@@ -33,6 +29,7 @@ class Sweep:
     def __init__(self, tx: Transaction, limit: int) -> None:
         self._tx = tx
         self._limit = limit
+        self._page = limit + 1  # One extra row shows whether another pass is needed.
         self.removed = 0
         self.more = False
         self.has_leftovers = False
@@ -40,21 +37,30 @@ class Sweep:
     def run(self, due: set[RowKind]) -> None:
         """Delete the rows of these kinds. Skipping the others saves a round trip for each."""
         tx = self._tx
-        for kind, find, delete in _OWNED_BY_QUEUES:
-            if kind in due:
-                rows = self._delete(find, delete, tx.now_ms)
-                tx.staged.emptied_queues.update(queue_id for queue_id, *_ in rows)
+        if RowKind.GROUPS in due:
+            groups = self._delete(sql.expired_groups, sql.delete_groups, tx.now_ms)
+            tx.staged.emptied_queues.update(queue_id for queue_id, _ in groups)
+        if RowKind.RECEIPTS in due:
+            receipts = self._delete(sql.expired_receipts, sql.delete_receipts, tx.now_ms)
+            tx.staged.emptied_queues.update(queue_id for queue_id, _, _ in receipts)
+        if RowKind.RESERVATIONS in due:
+            reservations = self._delete(
+                sql.expired_reservations, sql.delete_reservations, tx.now_ms
+            )
+            tx.staged.emptied_queues.update(queue_id for queue_id, _ in reservations)
         if RowKind.EVENTS in due:
             first_kept = tx.staged.next_event - tx.limits.max_events
             older_than_ms = tx.now_ms - retention.EVENTS_MAX_AGE_MS
-            delete_events(tx, self._find("excess_events", first_kept))
-            delete_events(tx, self._find("old_events", older_than_ms, first_kept))
+            delete_events(tx, self._take(sql.excess_events(tx.db, first_kept, self._page)))
+            delete_events(
+                tx, self._take(sql.old_events(tx.db, older_than_ms, first_kept, self._page))
+            )
         if RowKind.EVENTS in due or RowKind.REMOVED_JOBS in due:
             self.forget_removed_jobs()
         if RowKind.REMOVED_RESULTS in due:
-            self._delete("expired_removed_results", "delete_removed_results", tx.now_ms)
+            self._delete(sql.expired_removed_results, sql.delete_removed_results, tx.now_ms)
         if RowKind.TRIGGERS in due:
-            self._delete("old_triggers", "delete_triggers", tx.now_ms - retention.TRIGGERS_MS)
+            self._delete(sql.old_triggers, sql.delete_triggers, tx.now_ms - retention.TRIGGERS_MS)
         if RowKind.DISCARDED_JOBS in due:
             self._delete_discarded_records()
         if RowKind.PRODUCERS in due:
@@ -66,30 +72,34 @@ class Sweep:
 
     def forget_removed_jobs(self) -> None:
         """Delete what was kept of deleted jobs for events that are now gone too."""
-        rows = self._delete("old_removed_jobs", "delete_removed_jobs", self._tx.staged.next_event)
+        rows = self._delete(
+            sql.old_removed_jobs, sql.delete_removed_jobs, self._tx.staged.next_event
+        )
         self.has_leftovers |= len(rows) == self._limit
 
-    def _find(self, statement: str, *args: Scalar) -> list[Row]:
-        """Return the rows to delete. One extra row shows whether another pass is needed."""
-        rows = self._tx.db.run(statement, *args, self._limit + 1)
-        self.more |= len(rows) > self._limit
-        rows = rows[: self._limit]
+    def _take[Key](self, page: list[Key]) -> list[Key]:
+        """Return the rows of a page that this pass deletes, and count them."""
+        self.more |= len(page) > self._limit
+        rows = page[: self._limit]
         self.removed += len(rows)
         return rows
 
-    def _delete(self, find: str, delete: str, *args: Scalar) -> list[Row]:
-        rows = self._find(find, *args)
+    def _delete[Key](
+        self, find: Callable[[Database, int, int], list[Key]], delete: _Delete[Key], threshold: int
+    ) -> list[Key]:
+        """Delete the rows that have expired by `threshold`, which is a time or an event number."""
+        rows = self._take(find(self._tx.db, threshold, self._page))
         if rows:
-            self._tx.db.run_rows(delete, rows)
+            delete(self._tx.db, rows)
         return rows
 
     def _delete_discarded_records(self) -> None:
         tx = self._tx
-        numbers = [number for (number,) in tx.db.run("first_discarded_jobs", self._limit + 1)]
+        numbers = [number for (number,) in sql.first_discarded_jobs(tx.db, self._page)]
         fitting = numbers[: deletion_sizes.count_fitting(tx, numbers[: self._limit], {})]
         if fitting:
             expired_jobs.delete_records(tx, fitting)
-            tx.db.run_each("delete_discarded_jobs", fitting)
+            sql.delete_discarded_jobs(tx.db, fitting)
         self.removed += len(fitting)
         if len(fitting) < len(numbers):
             self.more = True
@@ -110,14 +120,14 @@ class Sweep:
         # The table does not show the latest requests until they have been folded.
         bookkeeping.put_producers(tx.db, unfolded | staged.responses)
         staged.must_fold = True
-        idle = self._delete("idle_producers", "delete_producers", used_before)
+        idle = self._delete(sql.idle_producers, sql.delete_producers, used_before)
         staged.producers |= dict.fromkeys(producer_id for (producer_id,) in idle)
 
 
-def delete_events(tx: Transaction, rows: list[Row]) -> None:
+def delete_events(tx: Transaction, rows: list[tuple[int]]) -> None:
     """Delete rows of the event log, each given by the number of its first event."""
     if rows:
-        tx.db.run_rows("delete_events", rows)
+        sql.delete_events(tx.db, rows)
         (last,) = max(rows)
         # The row may hold bookkeeping that is stored nowhere else.
         tx.staged.must_fold |= last >= tx.cache.unfolded.first_event

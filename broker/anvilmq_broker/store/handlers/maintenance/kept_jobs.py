@@ -13,8 +13,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import schema
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.transaction import Transaction
 
@@ -40,8 +39,9 @@ def keep(tx: Transaction, expiries: Mapping[int, Expiry]) -> set[int]:
         return set()
     open_graphs: set[int] = set()
     completed_at = defaultdict[int, int](int)
-    for number, state, finished_at_ms in tx.db.run_each("graph_roots_above", sorted(expiries)):
+    for number, state, finished_at_ms in sql.graph_roots_above(tx.db, sorted(expiries)):
         if state == State.COMPLETED:
+            assert finished_at_ms is not None
             completed_at[number] = max(completed_at[number], finished_at_ms)
         else:
             open_graphs.add(number)
@@ -51,10 +51,10 @@ def keep(tx: Transaction, expiries: Mapping[int, Expiry]) -> set[int]:
         if not expiries[number].is_over_count and at_ms >= expiries[number].cutoff_ms
     }
     kept |= dict.fromkeys(sorted(open_graphs), _NOT_COMPLETED)
-    for (number,) in sorted(tx.db.run_each("jobs_of_kept_runs", sorted(expiries))):
+    for (number,) in sorted(sql.jobs_of_kept_runs(tx.db, sorted(expiries))):
         kept[number] = _NOT_COMPLETED
     if kept:
-        pins.count_pinned(tx, tx.db.run_pairs("keep_for_graphs", kept), 1)
+        pins.count_pinned(tx, sql.keep_for_graphs(tx.db, kept), 1)
     return set(kept)
 
 
@@ -66,19 +66,17 @@ def release_expired(tx: Transaction, key: int, limit: int) -> None:
         return
     rules = tx.rules(key)
     cutoff_ms = tx.now_ms - rules.age_ms(state)
-    rows = tx.db.run("kept_for_completed_graphs", queue_id, state, cutoff_ms, limit)
+    rows = sql.kept_for_completed_graphs(tx.db, queue_id, state, cutoff_ms, limit)
     if not rules.has_default_age(state):
         # The queue has its own retention time, which also applies to the graphs that can continue.
-        rows += tx.db.run("kept_for_open_graphs", queue_id, state, cutoff_ms, limit - len(rows))
+        rows += sql.kept_for_open_graphs(tx.db, queue_id, state, cutoff_ms, limit - len(rows))
     if rows:
         pins.unpin(tx, sorted(number for (number,) in rows))
 
 
-def without_kept(tx: Transaction, rows: list[Row]) -> list[Row]:
+def without_kept(tx: Transaction, rows: list[sql.PruningRow]) -> list[sql.PruningRow]:
     """Pin the jobs that their graphs keep among those chosen for space, and return the others."""
     over_count = Expiry(is_over_count=True, cutoff_ms=tx.now_ms)
-    in_flows = {
-        number: over_count for number, is_needed, *_, level in rows if level and not is_needed
-    }
+    in_flows = {row.id: over_count for row in rows if row.level and not row.is_needed}
     kept = keep(tx, in_flows)
-    return [row for row in rows if row[0] not in kept]
+    return [row for row in rows if row.id not in kept]

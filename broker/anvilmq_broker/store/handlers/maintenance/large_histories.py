@@ -6,8 +6,7 @@ from itertools import islice
 from typing import Final
 
 from anvilmq_broker.domain.messages.maintenance import Pruned
-from anvilmq_broker.store import retention_timers
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import retention_timers, sql
 from anvilmq_broker.store.handlers.maintenance import early_pruning, kept_jobs
 from anvilmq_broker.store.history_sizes import HistorySize
 from anvilmq_broker.store.schema import queue_of
@@ -19,7 +18,7 @@ _MAX_QUEUES_PER_PASS: Final = 5
 def prune(tx: Transaction, limit: int) -> Pruned:
     """Measure the queues that are due, and delete up to `limit` jobs that exceed the limit."""
     due = list(islice(tx.cache.due_histories, _MAX_QUEUES_PER_PASS))
-    rows: list[Row] = []
+    rows: list[sql.PruningRow] = []
     for key in due:
         history = tx.cache.history_sizes[key]
         is_measured = _measure(tx, key, history, limit)
@@ -39,14 +38,14 @@ def prune(tx: Transaction, limit: int) -> Pruned:
 def _measure(tx: Transaction, key: int, history: HistorySize, limit: int) -> bool:
     """Measure the next jobs, and return whether they were the last."""
     # More jobs can finish in the current millisecond, and have lower numbers than these.
-    rows = tx.db.run("completed_sizes_after", queue_of(key), *history.measured, tx.now_ms, limit)
+    rows = sql.completed_sizes_after(tx.db, queue_of(key), *history.measured, tx.now_ms, limit)
     for finished_ms, number, size in rows:
         history.add((finished_ms, number), size)
     history.unmeasured_jobs = 0
     return len(rows) < limit
 
 
-def _expired(tx: Transaction, key: int, history: HistorySize, limit: int) -> list[Row]:
+def _expired(tx: Transaction, key: int, history: HistorySize, limit: int) -> list[sql.PruningRow]:
     if not limit or history.expired == (0, 0):
         return []
-    return tx.db.run("completed_up_to", queue_of(key), *history.expired, limit)
+    return sql.completed_up_to(tx.db, queue_of(key), *history.expired, limit)

@@ -12,8 +12,7 @@ from typing import Final
 
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import retention_timers, schema
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import retention_timers, schema, sql
 from anvilmq_broker.store.handlers.changes import pins
 from anvilmq_broker.store.handlers.deleting import deletion_sizes
 from anvilmq_broker.store.handlers.maintenance import expired_jobs
@@ -28,30 +27,30 @@ _MAX_FLOWS_PER_PASS: Final = 10
 _MAX_DELETED_PER_PASS: Final = 1_000
 
 
-def spare(tx: Transaction, rows: list[Row]) -> set[int]:
+def spare(tx: Transaction, rows: list[sql.PruningRow]) -> set[int]:
     """Return the numbers of the expired jobs that are kept as old failures.
 
     Those that do not fit in this pass stay unpinned, so that the next pass reads them again.
     """
     failed = [
-        number
-        for number, is_needed, queue_id, state, *_ in rows
-        if state == State.FAILED
-        and not is_needed
-        and tx.rules(schema.count_key(queue_id, state)).keeps_old_failures
+        row.id
+        for row in rows
+        if row.state == State.FAILED
+        and not row.is_needed
+        and tx.rules(schema.count_key(row.queue_id, row.state)).keeps_old_failures
     ]
     if not failed:
         return set()
-    keepable = sorted(tx.db.run_each("keepable_failures", failed))
+    keepable = sorted(sql.keepable_failures(tx.db, failed))
     parents = [number for number, has_children in keepable if has_children]
     others = [number for number, has_children in keepable if not has_children]
     fitting = others[: deletion_sizes.count_fitting(tx, others, {})]
     if kept := fitting + parents[:_MAX_FLOWS_PER_PASS]:
         # A job is listed already if something else, such as its parent's removal, unpinned it.
         old_failure_rows.forget(tx.db, tx.staged, kept)
-        sizes = tx.db.run_each("insert_old_failures", kept, _ROW_BYTES)
+        sizes = sql.insert_old_failures(tx.db, kept, _ROW_BYTES)
         tx.staged.old_failure_bytes += sum(size for (size,) in sizes)
-        pins.count_pinned(tx, tx.db.run_each("pin_children", kept), 1)
+        pins.count_pinned(tx, sql.pin_children(tx.db, kept), 1)
     return {*parents, *others}
 
 
@@ -60,7 +59,7 @@ def release(tx: Transaction, key: int, limit: int) -> None:
     if rows := retention_timers.unwanted_old_failures(tx.db, tx, key, limit):
         numbers = [number for (number,) in rows]
         # An application may already rely on their custom IDs being free.
-        tx.db.run_each("free_custom_ids", numbers, tx.now_ms)
+        sql.free_custom_ids(tx.db, numbers, tx.now_ms)
         _unlist(tx, numbers)
 
 
@@ -78,17 +77,17 @@ def delete_oldest(tx: Transaction, wanted_bytes: int) -> Deleted:
     if not wanted_bytes or not tx.staged.old_failure_bytes:
         return Deleted()
     oldest: list[int] = []
-    for number, size in tx.db.run("oldest_failures", _MAX_DELETED_PER_PASS):
+    for number, size in sql.oldest_failures(tx.db, _MAX_DELETED_PER_PASS):
         if wanted_bytes <= 0:
             break
         wanted_bytes -= size
         oldest.append(number)
     fitting = oldest[: deletion_sizes.count_fitting(tx, oldest, {})]
     _unlist(tx, fitting)
-    rows = sorted(tx.db.run_each("pruning_rows", fitting))
+    rows = sorted(sql.pruning_rows(tx.db, fitting), key=lambda row: row.id)
     deleted = expired_jobs.delete_or_pin(tx, rows)
     if deleted.job_count:
-        queues = {tx.queue_name(queue_id) for _, is_needed, queue_id, *_ in rows if not is_needed}
+        queues = {tx.queue_name(row.queue_id) for row in rows if not row.is_needed}
         old_failure_rows.count_deleted(tx.db, deleted.job_count, queues, tx.now_ms)
     return deleted._replace(is_partial=wanted_bytes > 0 or len(fitting) < len(oldest))
 

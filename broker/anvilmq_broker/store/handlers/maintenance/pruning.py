@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Trim
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import retention_timers
-from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store import retention_timers, sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.maintenance import (
     early_pruning,
@@ -61,23 +62,24 @@ def prune(tx: Transaction, command: Prune) -> Applied:
 
 def trim(tx: Transaction, command: Trim) -> Applied:
     """Delete the jobs that exceed retention counts (rule 1.18)."""
-    rows = tx.db.run_each("expired_among", command.jobs, tx.now_ms) if command.jobs else []
+    rows = sql.expired_among(tx.db, command.jobs, tx.now_ms) if command.jobs else []
     limit, effects = len(rows) + MAX_TRIMMED, list[Effect]()
     for index, (name, state, kept) in enumerate(command.counts):
         if (queue := tx.find_queue(name)) is None:
             continue
-        rows += tx.db.run("beyond_retention_count", queue.id, state, kept, limit - len(rows))
+        rows += sql.beyond_retention_count(tx.db, queue.id, state, kept, limit - len(rows))
         if len(rows) == limit:
             effects.append(OverCount(Trim(command.counts[index:])))
             break
     for index, (name, state, kept, scheduler) in enumerate(command.runs):
         if (queue := tx.find_queue(name)) is None:
             continue
-        rows += tx.db.run("beyond_run_history", queue.id, state, scheduler, kept, limit - len(rows))
+        rows += sql.beyond_run_history(tx.db, queue.id, state, scheduler, kept, limit - len(rows))
         if len(rows) == limit:
             effects.append(OverCount(Trim(runs=command.runs[index:])))
             break
-    rows, released = _detach_expendable(tx, sorted(set(rows)))
+    by_number = {row.id: row for row in rows}
+    rows, released = _detach_expendable(tx, [by_number[number] for number in sorted(by_number)])
     if expired_jobs.delete_or_pin(tx, rows).is_partial:
         effects = [OverCount(command)]
     return Applied(Done(), effects + released)
@@ -88,11 +90,11 @@ def _prune_jobs(
 ) -> tuple[Pruned, list[Effect]]:
     """Delete the jobs whose own retention or whose queue's retention has ended."""
     # Fetch one extra row to find out whether another pass is needed.
-    own = tx.db.run("past_own_retention", tx.now_ms, limit + 1) if has_own_expiries else []
+    own = sql.past_own_retention(tx.db, tx.now_ms, limit + 1) if has_own_expiries else []
     others, by_default, scanned, more = _past_retention(tx, limit)
     kept = kept_jobs.keep(tx, by_default)
-    kept |= old_failures.spare(tx, [row for row in others if row[0] not in kept])
-    others = [row for row in others if row[0] not in kept]
+    kept |= old_failures.spare(tx, [row for row in others if row.id not in kept])
+    others = [row for row in others if row.id not in kept]
     expired, effects = _detach_expendable(tx, own[:limit] + others)
     deleted = expired_jobs.delete_or_pin(tx, expired)
     next_due = retention_timers.due_times(tx.db, scanned, tx)
@@ -103,7 +105,9 @@ def _prune_jobs(
     return Pruned(deleted.job_count, deleted.job_count + len(kept), more), effects
 
 
-def _detach_expendable(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
+def _detach_expendable(
+    tx: Transaction, rows: list[sql.PruningRow]
+) -> tuple[list[sql.PruningRow], list[Effect]]:
     """Stop parents from waiting for their expendable failed children, and mark those rows as no
     longer needed.
     """
@@ -111,13 +115,13 @@ def _detach_expendable(tx: Transaction, rows: list[Row]) -> tuple[list[Row], lis
     return (rows, [Contained("Prune", result)]) if isinstance(result, Exception) else result
 
 
-def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
-    failed = [
-        number for number, is_needed, _, state, *_ in rows if is_needed and state > State.COMPLETED
-    ]
+def _detach(
+    tx: Transaction, rows: list[sql.PruningRow]
+) -> tuple[list[sql.PruningRow], list[Effect]]:
+    failed = [row.id for row in rows if row.is_needed and row.state > State.COMPLETED]
     numbers = {
         number
-        for number, headers in (tx.db.run_each("blocking_children", failed) if failed else [])
+        for number, headers in (sql.blocking_children(tx.db, failed) if failed else [])
         if EXPENDABLE_HEADER in (job_rows.unpack_strings(headers) or ())
     }
     if not numbers:
@@ -125,10 +129,7 @@ def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
     children = tx.load_many(sorted(numbers))
     changes = saving.ChangeBuffer(tx, children)
     changes.detach({child.number: child for child in children})
-    rows = [
-        (number, is_needed and number not in numbers, *others)
-        for number, is_needed, *others in rows
-    ]
+    rows = [replace(row, is_needed=0) if row.id in numbers else row for row in rows]
     return rows, changes.write()
 
 
@@ -141,7 +142,7 @@ class _Expired(NamedTuple):
         more: Whether more keys are due.
     """
 
-    rows: list[Row]
+    rows: list[sql.PruningRow]
     by_default: dict[int, Expiry]
     scanned: list[int]
     more: bool
@@ -149,7 +150,7 @@ class _Expired(NamedTuple):
 
 def _past_retention(tx: Transaction, limit: int) -> _Expired:
     """Find up to `limit` expired jobs in the queues whose timers are due."""
-    rows: list[Row] = []
+    rows: list[sql.PruningRow] = []
     by_default: dict[int, Expiry] = {}
     due = tx.past_retention(MAX_KEYS_PER_PASS + 1)
     scanned = due[:MAX_KEYS_PER_PASS]
@@ -162,7 +163,9 @@ def _past_retention(tx: Transaction, limit: int) -> _Expired:
     return _Expired(rows, by_default, scanned, more=len(due) > len(scanned))
 
 
-def _of_state(tx: Transaction, key: int, limit: int) -> tuple[list[Row], dict[int, Expiry]]:
+def _of_state(
+    tx: Transaction, key: int, limit: int
+) -> tuple[list[sql.PruningRow], dict[int, Expiry]]:
     """Return the expired jobs under a (queue, state) key, and the jobs of flows that only a default
     removes.
     """
@@ -170,16 +173,16 @@ def _of_state(tx: Transaction, key: int, limit: int) -> tuple[list[Row], dict[in
     old_failures.release(tx, key, limit)
     queue_id, state, rules = queue_of(key), counter_of(key), tx.rules(key)
     cutoff_ms = tx.now_ms - rules.age_ms(state)
-    old = tx.db.run("finished_before", queue_id, state, cutoff_ms, limit)
+    old = sql.finished_before(tx.db, queue_id, state, cutoff_ms, limit)
     over = min(retention_timers.excess(retention_timers.prunable_count(tx, key), rules, key), limit)
-    rows = old if over <= len(old) else tx.db.run("oldest_finished", queue_id, state, over)
+    rows = old if over <= len(old) else sql.oldest_finished(tx.db, queue_id, state, over)
     # Both lists start with the oldest job, so each explicit setting removes a prefix of the rows.
     by_explicit_age = 0 if rules.has_default_age(state) else len(old)
     by_explicit_count = 0 if rules.has_default_count(state) else over
     first = max(by_explicit_age, by_explicit_count)
     by_default = {
-        number: Expiry(index < over, cutoff_ms)
-        for index, (number, is_needed, *_, level) in enumerate(rows[first:], first)
-        if level and not is_needed
+        row.id: Expiry(index < over, cutoff_ms)
+        for index, row in enumerate(rows[first:], first)
+        if row.level and not row.is_needed
     }
     return rows, by_default

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.messages.maintenance import ResumeBroker, ResumedBroker
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.deferred_work import EndHold
 from anvilmq_broker.store.protocol import Applied, Effect, Resumed, TimersMoved
 from anvilmq_broker.store.transaction import Transaction
@@ -27,15 +28,15 @@ def resume(tx: Transaction, _command: ResumeBroker) -> Applied:
 def restart_page(tx: Transaction, task: EndHold) -> list[Effect]:
     """Restart a page of time limits, and end the hold after the last one."""
     held_at_ms = tx.staged.restore_held_at_ms
-    rows = tx.db.run("held_expiries", task.from_ms, held_at_ms, task.resumed_at_ms, _PAGE_SIZE)
+    rows = sql.held_expiries(tx.db, task.from_ms, held_at_ms, task.resumed_at_ms, _PAGE_SIZE)
     if rows:
-        tx.db.run_each("restart_held_expiries", [number for _, number in rows], task.resumed_at_ms)
+        sql.restart_held_expiries(tx.db, [number for _, number in rows], task.resumed_at_ms)
     if len(rows) == _PAGE_SIZE:
         last_expiry_ms, _ = rows[-1]
         next_page = EndHold(task.resumed_at_ms, last_expiry_ms)
         tx.staged.deferred = tx.staged.deferred.add(tx.db, next_page)
         return []
-    tx.db.run("clear_restore_hold")
+    sql.clear_restore_hold(tx.db)
     tx.staged.restore_held_at_ms = 0
     return [TimersMoved(), Resumed()]
 

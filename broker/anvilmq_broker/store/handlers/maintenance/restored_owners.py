@@ -10,9 +10,11 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import ownership
 from anvilmq_broker.domain.messages.owners import ClaimDatabase, ClaimedDatabase, Owner
+from anvilmq_broker.store import sql
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.handlers.queues import settings
 from anvilmq_broker.store.protocol import Applied
-from anvilmq_broker.store.rows.scheduler_rows import decode_owner
+from anvilmq_broker.store.rows.scheduler_rows import ListOwned, decode_owner
 from anvilmq_broker.store.transaction import Transaction
 
 _PAGE: Final = 500
@@ -26,9 +28,9 @@ def mark(tx: Transaction) -> None:
         controls = tx.controls(queue)
         if controls.owner is not None:
             settings.save(tx, queue, replace(controls, owner=ownership.restored(controls.owner)))
-    tx.db.run("flag_restored_run_records")
+    sql.flag_restored_run_records(tx.db)
     # Everything is marked, so a new Broker's claim has nothing to add.
-    tx.db.run("clear_broker_uid")
+    sql.clear_broker_uid(tx.db)
 
 
 def claim_database(tx: Transaction, command: ClaimDatabase) -> Applied:
@@ -37,26 +39,29 @@ def claim_database(tx: Transaction, command: ClaimDatabase) -> Applied:
     Queues and records are not marked, because a reinstallation would then keep a pause that was
     removed from its manifests, or skip its migration.
     """
-    stored_uids = [uid for (uid,) in tx.db.run("get_broker_uid")]
+    stored_uids = [uid for (uid,) in sql.get_broker_uid(tx.db)]
     if command.broker_uid in stored_uids:
         return Applied(ClaimedDatabase(has_changed=False), [])
-    tx.db.run("set_broker_uid", command.broker_uid)
+    sql.set_broker_uid(tx.db, command.broker_uid)
     if stored_uids:
         _mark_schedulers_and_templates(tx, ownership.outlived)
     return Applied(ClaimedDatabase(has_changed=bool(stored_uids)), [])
 
 
 def _mark_schedulers_and_templates(tx: Transaction, marker: _Marker) -> None:
-    _mark_rows(tx, "list_owned", "set_scheduler_owner", marker)
-    _mark_rows(tx, "list_owned_templates", "set_template_owner", marker)
+    _mark_rows(tx, sql.list_owned, sql.set_scheduler_owner, marker)
+    _mark_rows(tx, sql.list_owned_templates, sql.set_template_owner, marker)
 
 
 def _mark_rows(
-    tx: Transaction, list_statement: str, update_statement: str, marker: _Marker
+    tx: Transaction,
+    list_owned: ListOwned,
+    set_owner: Callable[[Database, str, bytes], None],
+    marker: _Marker,
 ) -> None:
     cursor = ("", "", "", "")
-    while rows := tx.db.run(list_statement, *cursor, _PAGE):
-        for kind, namespace, owner_name, name, encoded_owner, *_ in rows:
-            owner = marker(decode_owner(encoded_owner))
-            tx.db.run(update_statement, name, msgspec.msgpack.encode(owner))
-            cursor = (kind, namespace, owner_name, name)
+    while rows := list_owned(tx.db, *cursor, _PAGE):
+        for row in rows:
+            owner = marker(decode_owner(row.owner))
+            set_owner(tx.db, row.name, msgspec.msgpack.encode(owner))
+            cursor = (row.owner_kind, row.owner_namespace, row.owner_name, row.name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.deferred_work import ReleaseHistory
 from anvilmq_broker.store.transaction import Transaction
 
@@ -13,7 +13,7 @@ PAGE_SIZE: Final = 500
 
 def release_page(tx: Transaction) -> None:
     """Release some of the finished runs of deleted schedulers, and add a task for the others."""
-    rows = tx.db.run("release_finished_runs", PAGE_SIZE)
+    rows = sql.release_finished_runs(tx.db, PAGE_SIZE)
     for queue_id, state in rows:
         tx.count(queue_id, schema.own_counter(state), -1)
         tx.staged.retained[schema.count_key(queue_id, state)] = 0

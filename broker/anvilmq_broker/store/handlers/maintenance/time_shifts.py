@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.checkpoints import Kind
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import checkpoint_rows
 
@@ -40,18 +41,18 @@ class Shift(msgspec.Struct, frozen=True):
 
 
 def load(db: Database) -> Shift | None:
-    stored = db.scalar("get_time_shift")
+    stored = sql.get_time_shift(db)
     return msgspec.json.decode(stored, type=Shift) if stored else None
 
 
 def save(db: Database, shift: Shift) -> None:
-    db.run("set_time_shift", msgspec.json.encode(shift).decode())
+    sql.set_time_shift(db, msgspec.json.encode(shift).decode())
 
 
 def advance(db: Database, shift: Shift) -> Shift:
     """Shift the next page of rows, and return the new position."""
     phase = _PHASES[shift.phase]
-    keys = db.run(phase.find, *(shift.after or phase.before_first), shift.now_ms, _PAGE_SIZE)
+    keys = phase.find(db, *(shift.after or phase.before_first), shift.now_ms, _PAGE_SIZE)
     if keys:
         phase.apply(db, keys, shift)
     if len(keys) < _PAGE_SIZE:
@@ -61,11 +62,11 @@ def advance(db: Database, shift: Shift) -> Shift:
 
 def _shift_deadlines(db: Database, keys: Sequence[Row], shift: Shift) -> None:
     numbers = [number for (number,) in keys]
-    db.run_each("rewind_ready_jobs", numbers, shift.was_ms, shift.now_ms)
-    db.run_each("rewind_waiting_jobs", numbers, shift.now_ms)
-    db.run_each("rewind_delays", numbers, shift.back_ms, shift.now_ms)
-    db.run_each("rewind_order_keys", numbers, shift.now_ms)
-    db.run_each("rewind_expiries", numbers, shift.back_ms, shift.now_ms)
+    sql.rewind_ready_jobs(db, numbers, shift.was_ms, shift.now_ms)
+    sql.rewind_waiting_jobs(db, numbers, shift.now_ms)
+    sql.rewind_delays(db, numbers, shift.back_ms, shift.now_ms)
+    sql.rewind_order_keys(db, numbers, shift.now_ms)
+    sql.rewind_expiries(db, numbers, shift.back_ms, shift.now_ms)
 
 
 def _shift_waits(db: Database, keys: Sequence[Row], shift: Shift) -> None:
@@ -73,7 +74,7 @@ def _shift_waits(db: Database, keys: Sequence[Row], shift: Shift) -> None:
     suspends again.
     """
     numbers = sorted({number for (number,) in keys})
-    shifted = db.run_each("rewind_waits", numbers, shift.back_ms, shift.now_ms)
+    shifted = sql.rewind_waits(db, numbers, shift.back_ms, shift.now_ms)
     sleeps = [(number, Kind.SLEEP, name) for number, kind, name in shifted if kind == Kind.SLEEP]
     if not sleeps:
         return
@@ -85,24 +86,26 @@ def _shift_waits(db: Database, keys: Sequence[Row], shift: Shift) -> None:
     checkpoint_rows.put(db, dated)
 
 
-def _shift_with(statement: str) -> Callable[[Database, Sequence[Row], Shift], object]:
-    return lambda db, keys, shift: db.run_rows(statement, keys, shift.back_ms, shift.now_ms)
+def _shift_with(
+    statement: Callable[[Database, Sequence[Row], int, int], None],
+) -> Callable[[Database, Sequence[Row], Shift], object]:
+    return lambda db, keys, shift: statement(db, keys, shift.back_ms, shift.now_ms)
 
 
 class _Phase(NamedTuple):
     """The statement that lists the keys of one kind of row, and the change to those rows."""
 
-    find: str
+    find: Callable[..., Sequence[Row]]
     before_first: tuple[int | str, ...]
     apply: Callable[[Database, Sequence[Row], Shift], object]
 
 
 _PHASES: Final = (
-    _Phase("future_deadlines", (0,), _shift_deadlines),
-    _Phase("future_groups", (0, ""), _shift_with("rewind_groups")),
-    _Phase("future_waits", (0,), _shift_waits),
-    _Phase("future_receipts", (0, "", ""), _shift_with("rewind_receipts")),
-    _Phase("future_reservations", (0, ""), _shift_with("rewind_reservations")),
+    _Phase(sql.future_deadlines, (0,), _shift_deadlines),
+    _Phase(sql.future_groups, (0, ""), _shift_with(sql.rewind_groups)),
+    _Phase(sql.future_waits, (0,), _shift_waits),
+    _Phase(sql.future_receipts, (0, "", ""), _shift_with(sql.rewind_receipts)),
+    _Phase(sql.future_reservations, (0, ""), _shift_with(sql.rewind_reservations)),
     # Finish times come last, because expiries and receipts are selected by them.
-    _Phase("future_finish_times", (0,), _shift_with("rewind_finish_times")),
+    _Phase(sql.future_finish_times, (0,), _shift_with(sql.rewind_finish_times)),
 )

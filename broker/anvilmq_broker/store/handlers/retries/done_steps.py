@@ -13,6 +13,7 @@ from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import HELD, UNRESOLVED, Job, truncate_message
 from anvilmq_broker.domain.messages.flows import DoneSteps
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.transaction import Transaction
@@ -76,7 +77,7 @@ def _find_step(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -
             return jobs[number]
     number = root.number
     for key in name.split("."):
-        rows = tx.db.run_rows("children_by_key", [(number, key)])
+        rows = sql.children_by_key(tx.db, [(number, key)])
         if not rows:
             return None
         [(_parent, _key, child, _created_ms)] = rows
@@ -108,7 +109,7 @@ def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> boo
     """
     if job.state is not State.COMPLETED:
         return False
-    rows = tx.db.run_each("get_results", [job.number])
+    rows = sql.get_results(tx.db, [job.number])
     lacks_usable_result = any(content_type == UNAVAILABLE for _, _, content_type in rows)
     if lacks_usable_result and result:
         return False  # Marking the step gives it the result that it lacks.

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from anvilmq_broker.domain.jobs.job import UNRESOLVED, Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.trees.ancestry import Ancestry
 from anvilmq_broker.store.rows import graph_rows
@@ -56,14 +57,14 @@ class GraphIndex:
         self.tx = tx
         self.root = root
         self.jobs = {job.number: job for job in nodes}
-        self.parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
+        self.parents = {child: parent for child, parent, _ in sql.flow_edges(tx.db, root.number)}
         self.children: defaultdict[int, list[int]] = defaultdict(list)
         for child, parent in self.parents.items():
             self.children[parent].append(child)
         self.step_infos: dict[int, StepInfo] = {}
         self.step_names: dict[int, str] = {}
         self.steps: defaultdict[int, dict[str, int]] = defaultdict(dict)
-        for number, name, info, owner in tx.db.run("graph_infos", root.number):
+        for number, name, info, owner in sql.graph_infos(tx.db, root.number):
             self.step_infos[number] = graph_rows.decode_info(info)
             if name:
                 self.step_names[number] = name

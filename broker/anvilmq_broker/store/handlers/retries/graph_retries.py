@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import FinishReason, State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.retries import (
     done_steps,
     lost_workspaces,
@@ -278,8 +279,8 @@ class StoredGraph(GraphIndex):
         """Return the name of the template that a step or a flow's root runs, or an empty string if
         there is none.
         """
-        name: str | None = self.step_infos[number].template or self.tx.db.scalar(
-            "template_of_flow", number
+        name: str | None = self.step_infos[number].template or sql.template_of_flow(
+            self.tx.db, number
         )
         return name or ""
 

@@ -10,6 +10,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import BulkBatch
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.durable import failures
 from anvilmq_broker.store.queries.job_scans import Candidate
 from anvilmq_broker.store.rows import checkpoint_rows
@@ -28,7 +29,7 @@ def without_handled[JobT: (Job, Candidate)](tx: Transaction, jobs: Sequence[JobT
     again (rule 9.9).
     """
     failed = [job.number for job in jobs if job.flow and job.state > State.COMPLETED]
-    paths = tx.db.run_each("failure_paths", failed) if failed else []
+    paths = sql.failure_paths(tx.db, failed) if failed else []
     callers: dict[int, int] = {node: caller for _, node, caller, _ in paths if caller}
     calls, caught = tx.load_many(sorted(callers)), set(callers)
     if calls:
@@ -82,7 +83,7 @@ def _find_later_steps[JobT: (Job, Candidate)](
 
     # Find the failed or cancelled durable jobs among each job and its descendants.
     numbers = [job.number for job in jobs]
-    pairs = tx.db.run_each("unsuccessful_durable_jobs", numbers) if numbers else []
+    pairs = sql.unsuccessful_durable_jobs(tx.db, numbers) if numbers else []
     for job in tx.load_many(sorted({handler for _, handler in pairs})):
         handlers[job.number] = job
     unhandled = {job.number for job in without_handled(tx, [*handlers.values()])}
@@ -113,5 +114,5 @@ def _find_callers[JobT: (Job, Candidate)](
     in_flows = [job.number for job in jobs if job.flow]
     if not in_flows:
         return []
-    rows = tx.db.run_each("failure_paths", in_flows)
+    rows = sql.failure_paths(tx.db, in_flows)
     return [(number, caller, called) for number, called, caller, _ in rows if caller]

@@ -2,7 +2,20 @@
 (rule 9.9).
 
 The broker does not manage workspaces. It knows them from the records that runners store as the
-progress of the jobs that use one, and of the loops and runs around those jobs.
+progress of the jobs that use one, and of the loops and runs around those jobs. Those records are
+incomplete, so this module has to infer three facts. A retry lacks files only if all of them hold:
+
+1. The workspace is gone. It is deleted when its run succeeds or becomes an old failure, and
+   otherwise a keep time after the run has ended.
+2. A completed node wrote to it, and the retry does not run that node again (`_find_writers`).
+3. A node that the retry runs will mount it (`_find_needs`).
+
+The two possible mistakes are not equally bad. A needless warning costs nothing, whereas a needless
+rejection blocks a retry that would have worked. So a fact that the records leave open is assumed
+to hold, which is enough for a warning. A rejection also needs evidence of the first and the third:
+the run has succeeded or its keep time is recorded, and a record shows that a step which is not
+expected to be skipped mounts the workspace. The second fact is only assumed for a loop or a run
+whose jobs have been removed, because nothing remains to show what they wrote.
 """
 
 from __future__ import annotations
@@ -17,6 +30,7 @@ from anvilmq_broker.domain.jobs.job import UNRESOLVED, Job
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import RunIf, StepKind
 from anvilmq_broker.domain.state import FinishReason, State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.retries.graph_index import Changes, GraphIndex, reachable
 from anvilmq_broker.store.rows import graph_rows, old_failure_rows
 from anvilmq_common.workspaces import DEFAULT_KEEP_FAILED_S, WorkspaceUse, parse_use
@@ -40,7 +54,7 @@ class Outlook(NamedTuple):
 def check(graph: GraphIndex, changes: Changes) -> Outlook | Rejection:
     """Reject a retry that needs a deleted workspace's files, or return warnings if it might."""
     uses_by_owner = defaultdict[int, dict[int, WorkspaceUse]](dict)
-    for number, progress_json in graph.tx.db.run("workspace_records", graph.root.number):
+    for number, progress_json in sql.workspace_records(graph.tx.db, graph.root.number):
         if (use := parse_use(progress_json)) is None:
             continue
         if not use.scope:

@@ -17,6 +17,7 @@ from anvilmq_broker.domain.schedules.decision import Decision, Request, Route, V
 from anvilmq_broker.domain.schedules.facts import Finding, Kind, Tick
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.state import TERMINAL, Concurrency, State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.ticks import tick_findings
 from anvilmq_broker.store.queries.job_scans import Candidate
 from anvilmq_broker.store.rows import manual_rows, scheduler_rows, tick_rows
@@ -132,7 +133,7 @@ def policy_warnings(
 
 
 def _overlaps(tx: Transaction, scheduler_id: int, roots: set[int]) -> bool:
-    return len(roots) > 1 or bool(tx.db.run("other_open_run", scheduler_id, min(roots)))
+    return len(roots) > 1 or bool(sql.other_open_run(tx.db, scheduler_id, min(roots)))
 
 
 def _decide_all(

@@ -20,6 +20,7 @@ from anvilmq_broker.domain.messages.flows import (
 )
 from anvilmq_broker.domain.messages.jobs import RetriedJob, RetryJob
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.adding import custom_ids
 from anvilmq_broker.store.handlers.changes import pins, receipts, reservations, saving
 from anvilmq_broker.store.handlers.deleting import removals
@@ -168,7 +169,7 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
     restarted = [job for job in reset.jobs if job.number in reset.restarted]
     # The OWNER flag marks a graph that decides when its own steps start, such as a nested run.
     if restarted_graphs := [job.number for job in restarted if job.graph_flags & OWNER]:
-        tx.db.run_each("delete_graph_steps", restarted_graphs)
+        sql.delete_graph_steps(tx.db, restarted_graphs)
         if tx.has_run_slots:
             slots.release(tx, restarted_graphs)
     # A control node stores its signals as checkpoints.
@@ -178,9 +179,9 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
         if job.durable and (job.is_control_node or job.number in reset.restarted)
     ]
     if starting_afresh:
-        tx.db.run_each("delete_checkpoints", starting_afresh)
+        sql.delete_checkpoints(tx.db, starting_afresh)
     if control_nodes := [job.number for job in reset.jobs if job.is_control_node]:
-        tx.db.run_each("clear_decisions", control_nodes)
+        sql.clear_decisions(tx.db, control_nodes)
     return effects
 
 
@@ -240,7 +241,7 @@ def _requeue(
             change = lifecycle.retry(fresh, pending[job.number], tx.context, **options)
         changes.apply(replace(change, before=job))
     effects = changes.write()
-    tx.db.run_each("drop_results", [job.number for job in jobs])
+    sql.drop_results(tx.db, [job.number for job in jobs])
     # The jobs take back their idempotency keys, custom IDs and deduplication IDs.
     custom_ids.restore(tx, jobs)
     receipts.restore_receipts(tx, jobs)
@@ -260,7 +261,7 @@ def _wait_for_children(
     """
     pending = Counter[int]()
     if retried := {job.number for job in jobs if job.flow is not None}:
-        edges = tx.db.run_each("child_edges", sorted(retried), subtrees.NO_LIMIT)
+        edges = sql.child_edges(tx.db, sorted(retried), subtrees.NO_LIMIT)
         for parent, child, failure_policy, state in edges:
             if child in called:
                 continue

@@ -22,6 +22,7 @@ from anvilmq_broker.domain.messages.flows import DoneSteps, RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.adding import custom_ids
 from anvilmq_broker.store.handlers.changes import receipts, reservations
 from anvilmq_broker.store.handlers.deleting import removals
@@ -311,7 +312,7 @@ def incomplete_parents(tx: Transaction, jobs: Sequence[Job], retried: set[int]) 
         return []
     incomplete = set[int]()
     children = set[int]()
-    edges = tx.db.run_each("child_edges", sorted(parents), subtrees.NO_LIMIT)
+    edges = sql.child_edges(tx.db, sorted(parents), subtrees.NO_LIMIT)
     for parent, child, failure_policy, state in edges:
         children.add(child)
         stays_unsuccessful = state in (State.FAILED, State.CANCELLED) and child not in retried

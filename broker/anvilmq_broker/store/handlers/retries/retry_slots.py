@@ -24,6 +24,7 @@ from anvilmq_broker.domain.flows import slots as slot_rules
 from anvilmq_broker.domain.jobs.job import OWNER, Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.handlers.retries.graph_retries import ReopenedRun, Reset
 from anvilmq_broker.store.handlers.trees.ancestry import Ancestry
@@ -179,7 +180,7 @@ class _Runs:
             if limit := graph.step_of(node).concurrency:
                 self.limits[number] = limit
         if self.limits:
-            rows = tx.db.run_each("slots_of_graphs", sorted(self.limits))
+            rows = sql.slots_of_graphs(tx.db, sorted(self.limits))
             self._is_holding = {number: bool(held) for number, _, held in rows}
 
     def renew(
@@ -302,7 +303,7 @@ def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
         # When a loop or a nested template creates its jobs later, they inherit these headers.
         headers = slot_rules.renew_headers(node.job.headers, header_changes.get(number, {}))
         renewed = replace(node, step=step, job=replace(node.job, headers=headers))
-        tx.db.run("set_graph_definition", number, *graph_rows.encode(renewed))
+        sql.set_graph_definition(tx.db, number, *graph_rows.encode(renewed))
     if header_changes:
         _update_job_headers(tx, header_changes)
 
@@ -312,11 +313,11 @@ def _update_job_headers(
 ) -> None:
     """Apply header changes, given by job number, to stored jobs. A None value removes a header."""
     rows = []
-    for number, packed in tx.db.run_each("get_headers", sorted(header_changes)):
+    for number, packed in sql.get_headers(tx.db, sorted(header_changes)):
         headers = slot_rules.renew_headers(job_rows.unpack_strings(packed), header_changes[number])
         rows.append((number, job_rows.pack_strings(headers)))
     if rows:
-        tx.db.run_rows("set_headers", rows)
+        sql.set_headers(tx.db, rows)
 
 
 def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str | None]]:

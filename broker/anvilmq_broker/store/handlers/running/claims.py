@@ -14,7 +14,7 @@ from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery, LeaseOptions
 from anvilmq_broker.domain.messages.common import Node
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import protocol, ready_queue, schema
+from anvilmq_broker.store import protocol, ready_queue, schema, sql
 from anvilmq_broker.store.cache import Queue, Running
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.handlers.changes import damage
@@ -25,7 +25,7 @@ from anvilmq_broker.store.handlers.running import suspects
 from anvilmq_broker.store.protocol import Applied, Contained, Slot
 from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY, NEVER, UNKNOWN
 from anvilmq_broker.store.rows import job_rows
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.sql import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_CLAIMED_BYTES: Final = 8 << 20
@@ -78,7 +78,7 @@ def _claim_separately(
                 )
             )
             # The job may be too damaged to be failed, and must not block its queue even then.
-            tx.db.run_each("postpone_jobs", [job.number], tx.now_ms + _DAMAGED_DELAY_MS)
+            sql.postpone_jobs(tx.db, [job.number], tx.now_ms + _DAMAGED_DELAY_MS)
             tx.set_next_ready_at(queue, UNKNOWN)
             continue
         started += result
@@ -182,8 +182,10 @@ class _Scan:
         were any.
         """
         now = self._tx.now_ms
-        if expired := [head.number for head in heads if head.expires_at and head.has_expired(now)]:
-            self._tx.db.run_each("postpone_jobs", expired, now + _EXPIRED_DELAY_MS)
+        if expired := [
+            head.number for head in heads if head.expires_at and job_rows.has_expired(head, now)
+        ]:
+            sql.postpone_jobs(self._tx.db, expired, now + _EXPIRED_DELAY_MS)
             self._skipped += len(expired)
         return bool(expired)
 
@@ -270,15 +272,13 @@ class _Scan:
 
 
 def _heads(tx: Transaction, queue: Queue, above: int, limit: int) -> list[DeliveryRow]:
-    return [
-        DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, tx.now_ms, limit)
-    ]
+    return sql.claim_heads(tx.db, queue.id, above, tx.now_ms, limit)
 
 
 def _independent_jobs(tx: Transaction, queue: Queue, above: int, limit: int) -> list[int]:
     """List the next due jobs in claim order, up to the first that can affect later starts."""
     numbers, concurrency = [], tx.controls(queue).settings.group_concurrency
-    rows = tx.db.run("first_queued_jobs", queue.id, above, concurrency, limit)
+    rows = sql.first_queued_jobs(tx.db, queue.id, above, concurrency, limit)
     for number, ready_at, is_independent in rows:
         if ready_at <= tx.now_ms:
             if not is_independent:
@@ -289,7 +289,7 @@ def _independent_jobs(tx: Transaction, queue: Queue, above: int, limit: int) -> 
 
 def _fetch_large_payloads(db: Database, rows: list[DeliveryRow]) -> None:
     if missing := {row.number: row for row in rows if row.data is None}:
-        for number, data in db.run_each("get_payloads", list(missing)):
+        for number, data in sql.get_payloads(db, list(missing)):
             missing[number].data = data
 
 
@@ -327,24 +327,21 @@ def _held(tx: Transaction, command: Claim) -> list[Delivery]:
 
 
 def _held_by(tx: Transaction, worker_id: str, claim_id: str) -> list[Delivery]:
-    rows = tx.db.run("held_by_claim", worker_id, claim_id)
-    held = [
-        (token, tx.queue_name(queue_id), DeliveryRow(*columns))
-        for token, queue_id, *columns in rows
-    ]
-    nodes = _nodes_of(tx, [row for _, _, row in held])
-    checkpoints = resumption.load(tx, [row for _, _, row in held])
+    rows = sql.held_by_claim(tx.db, worker_id, claim_id)
+    nodes = _nodes_of(tx, rows)
+    checkpoints = resumption.load(tx, rows)
     deliveries = [
-        row.to_delivery(token, queue, nodes.get(row.number)) for token, queue, row in held
+        job_rows.to_delivery(row, row.token, tx.queue_name(row.queue_id), nodes.get(row.number))
+        for row in rows
     ]
     return [
         resumption.attach(delivery, checkpoints.get(delivery.number)) for delivery in deliveries
     ]
 
 
-def _nodes_of(tx: Transaction, rows: list[DeliveryRow]) -> dict[int, Node]:
+def _nodes_of(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, Node]:
     numbers = [row.number for row in rows if row.flags & schema.NODE]
-    return job_rows.to_nodes(tx.db.run_each("nodes_of", numbers)) if numbers else {}
+    return job_rows.to_nodes(sql.nodes_of(tx.db, numbers)) if numbers else {}
 
 
 def _longer_lease_ms(options: LeaseOptions) -> int | None:
@@ -375,7 +372,9 @@ def _start_jobs(
         )
         worker_lease_ms = _longer_lease_ms(slot.leases) if slot.leases else None
         by_claim.setdefault((slot.claim_id, worker_lease_ms), {})[token] = f"{number} {worker_id}"
-        delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
+        delivery = job_rows.to_delivery(
+            row, token, queue.name, nodes.get(number) if nodes else None
+        )
         if checkpoints:
             delivery = resumption.attach(
                 delivery, checkpoints.get(number), with_patches=slot.supports_patches
@@ -393,16 +392,14 @@ def _start_jobs(
                 worker_id,
                 now,
                 row.flags,
-                row.key or "",
+                row.idempotency_key or "",
                 row.group_id or "",
             )
         started_events.setdefault((row.name, row.state, worker_id), []).extend(
             (number, row.created_ms, row.attempt)
         )
     for (claim_id, worker_lease_ms), leases in by_claim.items():
-        tx.db.run_pairs(
-            "start_jobs", leases, now, claim_id or None, worker_lease_ms, expect=len(leases)
-        )
+        sql.start_jobs(tx.db, leases, now, claim_id or None, worker_lease_ms, expect=len(leases))
     for (name, before, worker_id), jobs in started_events.items():
         tx.log.add_run(events.Kind.STARTED, queue.name, name, State.ACTIVE, before, jobs, worker_id)
         tx.count(queue.id, before, -(len(jobs) // 3))

@@ -8,9 +8,8 @@ from anvilmq_broker.domain import events
 from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.messages.attempts import Settle
 from anvilmq_broker.domain.state import FinishReason, SettleOutcome, State
-from anvilmq_broker.store import protocol, schema
+from anvilmq_broker.store import protocol, schema, sql
 from anvilmq_broker.store.cache import Queue
-from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.changes import pins, saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import template_results
@@ -34,9 +33,9 @@ class Completions:
         self._seen: set[int] = set()
         self._numbers: list[int] = []
         self._event_groups: dict[tuple[int, str, str], tuple[Queue, list[int]]] = {}
-        self._results: list[Row] = []
-        self._retained: list[Row] = []
-        self._singletons: list[Row] = []
+        self._results: list[tuple[int, str | None, bytes]] = []
+        self._retained: list[tuple[int, str, str, int]] = []
+        self._singletons: list[tuple[int, str, str, int]] = []
         self._nodes: list[int] = []
         self._has_deferred_items = False
         self.durable: list[int] = []
@@ -138,7 +137,7 @@ class Completions:
         if not self._numbers:
             return []
         tx, db = self._tx, self._tx.db
-        db.run_each("complete_jobs", self._numbers, tx.now_ms, expect=len(self._numbers))
+        sql.complete_jobs(db, self._numbers, tx.now_ms, expect=len(self._numbers))
         for (queue_id, name, worker_id), (queue, jobs) in self._event_groups.items():
             tx.log.add_run(
                 events.Kind.COMPLETED, queue.name, name, State.COMPLETED, State.ACTIVE, jobs, worker_id,
@@ -147,11 +146,11 @@ class Completions:
             tx.count(queue_id, State.ACTIVE, -(len(jobs) // 3))
             tx.count(queue_id, State.COMPLETED, len(jobs) // 3)
         if self._results:
-            db.run_rows("insert_results", self._results)
+            sql.insert_results(db, self._results)
         if self._retained:
-            db.run_rows("set_receipt_expiries", self._retained, tx.now_ms)
+            sql.set_receipt_expiries(db, self._retained, tx.now_ms)
         if self._singletons:
-            db.run_rows("free_receipts", self._singletons)
+            sql.free_receipts(db, self._singletons)
         return _release_parents(tx, self._nodes) if self._nodes else []
 
 
@@ -173,7 +172,7 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     # rules out the jobs that have a waiting parent. Some other non-roots may remain, which is
     # harmless because `template_results.record` ignores them.
     possible_roots = dict.fromkeys(numbers, _COMPLETED)
-    for parent, child in db.run_each("free_edges", numbers):
+    for parent, child in sql.free_edges(db, numbers):
         possible_roots.pop(child, None)
         completed_counts[parent] = completed_counts.get(parent, 0) + 1
         last_positions[parent] = max(last_positions.get(parent, 0), positions[child])
@@ -195,7 +194,7 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     if released:
         effects += saving.save_all(tx, released)
     if pending_counts:
-        db.run_pairs("set_pending", pending_counts)
+        sql.set_pending(db, pending_counts)
     return effects
 
 
@@ -207,25 +206,25 @@ def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
     """
     effects: list[Effect] = []
     now = tx.now_ms
-    rows = tx.db.run_pairs("count_down", freed, now) if freed else ()
-    for number, created_ms, queue_id, name, state, attempt, group_id in rows:
-        del freed[number]
-        if state == State.WAITING:
-            queue = tx.get_or_create_queue(tx.queue_name(queue_id))
+    rows = sql.count_down(tx.db, freed, now) if freed else ()
+    for row in rows:
+        del freed[row.id]
+        if row.state == State.WAITING:
+            queue = tx.get_or_create_queue(tx.queue_name(row.queue_id))
             tx.log.add(
                 events.Kind.CHILDREN_DONE,
                 queue.name,
-                name,
-                state,
+                row.name,
+                row.state,
                 State.WAITING_CHILDREN,
-                number,
-                created_ms,
-                attempt,
+                row.id,
+                row.created_ms,
+                row.attempt,
             )
-            tx.count(queue_id, State.WAITING_CHILDREN, -1)
-            tx.count(queue_id, State.WAITING, 1)
-            if group_id:
-                tx.touch_group(queue_id, group_id)
+            tx.count(row.queue_id, State.WAITING_CHILDREN, -1)
+            tx.count(row.queue_id, State.WAITING, 1)
+            if row.group_id:
+                tx.touch_group(row.queue_id, row.group_id)
             else:
                 tx.mark_queued(queue, now)
                 effects.append(protocol.Queued(queue.name, now))

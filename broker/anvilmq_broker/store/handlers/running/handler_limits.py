@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.messages.workers import HandlerLimits
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import damage
 from anvilmq_broker.store.protocol import Contained, Effect, Started
 from anvilmq_broker.store.rows import job_rows
@@ -31,13 +32,13 @@ def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> l
                 timeout_at = job.started_at_ms + timeout_ms if timeout_ms else 0
                 flags = job_rows.job_flags(replace(job, policy=policy))
                 rows.append(
-                    (
-                        job.number,
-                        policy.max_attempts,
-                        policy.max_starts,
-                        timeout_ms,
-                        timeout_at or None,
-                        flags,
+                    sql.SetAttemptLimitsInput(
+                        id=job.number,
+                        max_attempts=policy.max_attempts,
+                        max_starts=policy.max_starts,
+                        attempt_timeout_ms=timeout_ms,
+                        timeout_at=timeout_at or None,
+                        traits=flags,
                     )
                 )
                 delivery = replace(
@@ -48,7 +49,7 @@ def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> l
                 started = replace(started, delivery=delivery, timeout_at_ms=timeout_at)
         effects.append(started)
     if rows:
-        tx.db.run_rows("set_attempt_limits", rows)
+        sql.set_attempt_limits(tx.db, rows)
     return effects
 
 

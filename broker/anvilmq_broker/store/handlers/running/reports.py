@@ -13,6 +13,7 @@ from anvilmq_broker.domain.jobs.job import CLEANING, Job
 from anvilmq_broker.domain.messages.attempts import LogLine, Report, Reported
 from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.protocol import Applied, Effect, Expires, InputUnread
 from anvilmq_broker.store.rows import checkpoint_rows, graph_rows
@@ -28,7 +29,7 @@ def report(tx: Transaction, group: list[Report]) -> list[Applied]:
         for job in tx.load_many(sorted({one.lease.number for one in group}))
     }
     logged = sorted({one.lease.number for one in group if one.lines or one.keep_lines is not None})
-    last_lines: dict[int, int] = dict(tx.db.run_each("last_log_lines", logged)) if logged else {}
+    last_lines: dict[int, int] = dict(sql.last_log_lines(tx.db, logged)) if logged else {}
     return [
         _report_one(tx, one, jobs.get((one.lease.number, one.lease.created_ms)), last_lines)
         for one in group
@@ -37,7 +38,7 @@ def report(tx: Transaction, group: list[Report]) -> list[Applied]:
 
 def log_unread_input(tx: Transaction, numbers: list[int]) -> list[Effect]:
     """Name the signals and messages that these completed jobs never read (rule 10.14)."""
-    receivers = [number for (number,) in tx.db.run_each("jobs_with_input", numbers)]
+    receivers = [number for (number,) in sql.jobs_with_input(tx.db, numbers)]
     stored = checkpoint_rows.load(tx.db, receivers, steps=False)
     unread = {
         number: names
@@ -49,9 +50,7 @@ def log_unread_input(tx: Transaction, numbers: list[int]) -> list[Effect]:
             )
         )
     }
-    last_lines: dict[int, int] = (
-        dict(tx.db.run_each("last_log_lines", list(unread))) if unread else {}
-    )
+    last_lines: dict[int, int] = dict(sql.last_log_lines(tx.db, list(unread))) if unread else {}
     effects: list[Effect] = []
     for job in tx.load_many(sorted(unread)):
         names = unread[job.number]
@@ -66,9 +65,7 @@ def warn_in_flow(tx: Transaction, step: Job, text: str) -> None:
     """Add a warning to the logs of a step and of its flow's root."""
     assert step.flow is not None
     jobs = tx.load_many([step.flow.number, step.number])
-    last_lines: dict[int, int] = dict(
-        tx.db.run_each("last_log_lines", [job.number for job in jobs])
-    )
+    last_lines: dict[int, int] = dict(sql.last_log_lines(tx.db, [job.number for job in jobs]))
     for job in jobs:
         _append_lines(tx, job, [LogLine(tx.now_ms, "warning", text)], last_lines[job.number])
         _trim_log(tx, job, last_lines[job.number] + 1, None)
@@ -83,7 +80,7 @@ def _report_one(
     if job is None or lease.token not in ("", job.token):
         return Applied(rejections.lease_lost(lease, job), [])
     if command.progress_json is not None:
-        tx.db.run("set_progress", job.number, command.progress_json)
+        sql.set_progress(tx.db, job.number, command.progress_json)
         jobs = [job.number, job.created_ms, job.attempt]
         event = events.EventSeries(
             events.Kind.PROGRESS, job.queue, job.name, job.state, job.state, jobs, job.worker_id
@@ -94,9 +91,9 @@ def _report_one(
     if command.blocked is not None:
         reason, message = command.blocked
         if reason:
-            tx.db.run("set_blocked", job.number, job.token, reason, message, tx.now_ms)
+            sql.set_blocked(tx.db, job.number, job.token, reason, message, tx.now_ms)
         else:
-            tx.db.run("clear_blocked", job.number)
+            sql.clear_blocked(tx.db, job.number)
         if reason == cleanup.DEFERRED and job.flow is not None:
             effects = _restart_cleanup_limits(tx, job)
     if not command.lines and command.keep_lines is None:
@@ -106,7 +103,7 @@ def _report_one(
     last = last_lines[job.number] = last_lines[job.number] + len(command.lines)
     _trim_log(tx, job, last, command.keep_lines)
     return Applied(
-        Reported(tx.db.scalar("count_log_lines", job.number)) if command.count_lines else Done(),
+        Reported(sql.count_log_lines(tx.db, job.number)) if command.count_lines else Done(),
         effects,
     )
 
@@ -115,8 +112,7 @@ def _restart_cleanup_limits(tx: Transaction, step: Job) -> list[Effect]:
     """Give each graph above a step that is cleaning up its whole time limit again (rule 9.11)."""
     ancestors, level = set[int](), {step.number}
     while (
-        level := {parent for parent, *_ in tx.db.run_each("ancestor_edges", sorted(level))}
-        - ancestors
+        level := {edge.parent_id for edge in sql.ancestor_edges(tx.db, sorted(level))} - ancestors
     ):
         ancestors |= level
     cleaning = [
@@ -139,14 +135,14 @@ def _trim_log(tx: Transaction, job: Job, last: int, keep_lines: int | None) -> N
     """
     if keep_lines is not None:
         if last > keep_lines:
-            tx.db.run("trim_log", job.number, 0, last - keep_lines)
+            sql.trim_log(tx.db, job.number, 0, last - keep_lines)
         return
     if last > retention.LOG_LINES_KEPT:
         marker = retention.FIRST_LOG_LINES_KEPT + 1
         up_to = marker + last - retention.LOG_LINES_KEPT
-        tx.db.run("trim_log", job.number, marker, up_to)
-        tx.db.run(
-            "replace_log_line",
+        sql.trim_log(tx.db, job.number, marker, up_to)
+        sql.replace_log_line(
+            tx.db,
             job.number,
             marker,
             f"[at least {up_to - marker + 1:,} lines were omitted]",
@@ -154,8 +150,8 @@ def _trim_log(tx: Transaction, job: Job, last: int, keep_lines: int | None) -> N
 
 
 def _append_lines(tx: Transaction, job: Job, lines: list[LogLine], last: int) -> None:
-    tx.db.run_rows(
-        "insert_log_lines",
+    sql.insert_log_lines(
+        tx.db,
         [
             (last + offset, line.at_ms, line.level, line.line)
             for offset, line in enumerate(lines, 1)

@@ -14,6 +14,7 @@ from anvilmq_broker.domain.jobs import execution
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import Retention, Settle, Settled, Settlement
 from anvilmq_broker.domain.state import SettleOutcome, State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import retention_counts
 from anvilmq_broker.store.handlers.changes.saving import ChangeBuffer
 from anvilmq_broker.store.handlers.durable import failures, holds
@@ -111,7 +112,7 @@ def _load_earlier_responses(
         for item in items
         if (job := changes.find(item)) and job.token != item.token
     ]
-    rows = tx.db.run_rows("settled_attempts", stale) if stale else []
+    rows = sql.settled_attempts(tx.db, stale) if stale else []
     return {(number, token, outcome): state for number, token, outcome, state in rows}
 
 

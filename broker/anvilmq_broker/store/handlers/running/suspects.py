@@ -12,10 +12,10 @@ from typing import Final
 
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.queues.limits import MAX_STALLED
-from anvilmq_broker.store import ready_queue, schema
+from anvilmq_broker.store import ready_queue, schema, sql
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.protocol import Slot
-from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.sql import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 RECHECK_MS: Final = 100
@@ -33,9 +33,7 @@ def assign(
     first, and the slots reordered so that each of those jobs gets the slot at its own index.
     """
     stalled = {head.number for head in heads if head.stalled}
-    rows = tx.db.run_each(
-        "suspects_among", sorted(stalled | tx.cache.suspects | tx.started_suspects)
-    )
+    rows = sql.suspects_among(tx.db, sorted(stalled | tx.cache.suspects | tx.started_suspects))
     # The worker is None for a suspect that is not running.
     worker_by_suspect: dict[int, str | None] = {
         number: worker_id for number, _, worker_id, _ in rows
@@ -101,13 +99,13 @@ def heads_without_suspects(
     if first is None:
         return []
     staged, key = tx.staged, (queue.id, first.priority)
-    rows = tx.db.run(
-        "unsuspected_front_jobs", *key, staged.suspects_from.get(key, schema.MAX_JOB_NUMBER), limit
+    rows = sql.unsuspected_front_jobs(
+        tx.db, *key, staged.suspects_from.get(key, schema.MAX_JOB_NUMBER), limit
     )
     if not rows:
         # Every job now at the front is a suspect. Record where these jobs begin, so that later
         # calls need not scan them again. Any job that is moved to the front later goes ahead of
         # this position, so it is still found.
         staged.suspects_from = {**staged.suspects_from, key: staged.next_front + 1}
-    rows += tx.db.run("unsuspected_due_jobs", *key, tx.now_ms, limit - len(rows))
+    rows += sql.unsuspected_due_jobs(tx.db, *key, tx.now_ms, limit - len(rows))
     return ready_queue.load(tx.db, [number for (number,) in rows])

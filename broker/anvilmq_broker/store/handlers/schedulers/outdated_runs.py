@@ -14,7 +14,7 @@ from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import FinishReason
 from anvilmq_broker.store.handlers.retries.retry_plans import Plan
 from anvilmq_broker.store.queries import records
-from anvilmq_broker.store.rows import template_rows
+from anvilmq_broker.store.rows import run_sources, template_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -58,8 +58,7 @@ class CurrentDefinition:
         return None
 
     def _changed_flow_input(self, run: Job, target: FlowTarget) -> str | None:
-        rows = self._tx.db.run("flow_source", run.number)
-        source = RunSource(*rows[0]) if rows else RunSource()
+        source = run_sources.find(self._tx.db, run.number) or RunSource()
         if source.template != target.template:
             return "template"
         run_id = ids.encode(run.created_ms, run.number)

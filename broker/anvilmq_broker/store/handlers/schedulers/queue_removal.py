@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.admin import BulkBatch, BulkCursor, BulkResult
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import schema, sql
 from anvilmq_broker.store.handlers.bulk import bulk_actions
 from anvilmq_broker.store.handlers.schedulers import definitions
 from anvilmq_broker.store.protocol import Applied
@@ -29,7 +29,7 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     """
     if not command.remove_schedulers or command.dry_run:
         return bulk_actions.run_batch(tx, command)
-    owned_rows = tx.db.run("owned_scheduler_of_queue", command.filter.queue)
+    owned_rows = sql.owned_scheduler_of_queue(tx.db, command.filter.queue)
     if owned_rows:
         owned = scheduler_rows.to_stored(owned_rows[0]).definition
         assert owned.owner is not None
@@ -42,7 +42,7 @@ def _run_batch_and_delete_schedulers(tx: Transaction, command: BulkBatch) -> App
 
     The outcome's `next` is the cursor for another batch, or None if the deletion is finished.
     """
-    rows = tx.db.run("schedulers_of_queue", command.filter.queue, MAX_SCHEDULERS + 1)
+    rows = sql.schedulers_of_queue(tx.db, command.filter.queue, MAX_SCHEDULERS + 1)
     outcome, effects = bulk_actions.run_batch(tx, command)
     is_queue_missing = isinstance(outcome, Rejection) and outcome.reason == "QUEUE_NOT_FOUND"
     if is_queue_missing and rows:

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.graphs import StepOptions
 from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, sql
 from anvilmq_broker.store.handlers.changes import damage, saving
 from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
@@ -216,8 +216,8 @@ def _spare_cleanup(
     if not flows_with_cleanup and not includes_cleanup:
         return set(), {}
 
-    edges = tx.db.run_each("ancestor_edges", [job.number for job in jobs if job.level > 1])
-    parents = {child: parent for parent, child, *_ in edges}
+    edges = sql.ancestor_edges(tx.db, [job.number for job in jobs if job.level > 1])
+    parents = {edge.child_id: edge.parent_id for edge in edges}
     spared_jobs, waiting_nodes = cleanup.spare(jobs, parents, target, flows_with_cleanup)
     definitions = graph_rows.definitions(tx.db, sorted(waiting_nodes)) if waiting_nodes else {}
     step_by_node = {number: graph.step_of(node) for number, node in definitions.items()}
@@ -260,7 +260,7 @@ def _flows_with_unfinished_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[
     busy = {job.flow.number for job in jobs if job.flow and job.is_control_node and job.pending > 1}
     if not busy:
         return set()
-    return {flow for (flow,) in tx.db.run_each("flows_with_cleanup", sorted(busy))}
+    return {flow for (flow,) in sql.flows_with_cleanup(tx.db, sorted(busy))}
 
 
 def _jobs_without_slot(

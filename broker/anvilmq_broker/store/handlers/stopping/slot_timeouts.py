@@ -9,6 +9,7 @@ from anvilmq_broker.domain.flows import slots
 from anvilmq_broker.domain.jobs.job import CLEANUP, Job, truncate_message
 from anvilmq_broker.domain.messages.jobs import AttemptRecord
 from anvilmq_broker.domain.state import AttemptOutcome, State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.trees.ancestry import Ancestry
 from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -91,8 +92,8 @@ def _last_errors(tx: Transaction, steps: Sequence[Job]) -> dict[int, str]:
         return {}
     errors = {}
     keys = [(step.number, step.starts) for step in steps]
-    for number, *columns in tx.db.run_rows("get_attempts_by_start", keys):
-        errors[number] = _describe_attempt(job_rows.to_attempt(columns))
+    for row in sql.get_attempts_by_start(tx.db, keys):
+        errors[row.job_id] = _describe_attempt(job_rows.to_attempt(row))
     return errors
 
 

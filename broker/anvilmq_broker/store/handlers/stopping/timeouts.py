@@ -11,6 +11,7 @@ from anvilmq_broker.domain.jobs import execution, lifecycle
 from anvilmq_broker.domain.jobs.job import OWNER, Change, Context, Job
 from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.changes import saving
 from anvilmq_broker.store.handlers.changes.saving import ChangeBuffer
 from anvilmq_broker.store.handlers.graphs import slots
@@ -197,4 +198,4 @@ def _report_blocked_group(tx: Transaction, job: Job) -> None:
         "Restart its worker, or free the group with "
         f"`anvilmq job cancel {ids.encode(job.created_ms, job.number)}`"
     )
-    tx.db.run("set_blocked", job.number, job.token, "TimedOut", message, tx.now_ms)
+    sql.set_blocked(tx.db, job.number, job.token, "TimedOut", message, tx.now_ms)

@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.templates import RunTemplate
 from anvilmq_broker.domain.messages.tick_history import ManualKind, ManualRun, Outcome
 from anvilmq_broker.domain.schedules import tick_records, waiting
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.rows import definition_scopes, manual_rows, tick_rows
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.transaction import Transaction
@@ -50,7 +51,7 @@ def record_template_run(tx: Transaction, command: RunTemplate, run: JobRef) -> N
         kind = ManualKind.TEMPLATE
     else:
         kind = ManualKind.PLAIN
-    for number, name in tx.db.run("schedulers_with_undone_ticks", command.name, _MAX_RECORDING):
+    for number, name in sql.schedulers_with_undone_ticks(tx.db, command.name, _MAX_RECORDING):
         if definition_scopes.check_scheduler(tx.db, name, command.allowed) is None:
             entry = _new_entry(number, run, kind, command.run_time_ms or tx.now_ms)
             manual_rows.add(tx.db, entry, delay_ms=0)
@@ -60,7 +61,7 @@ def template_run_warnings(tx: Transaction, command: RunTemplate) -> tuple[str, .
     """Recommend a backfill if a direct run has a given time, and its template has a scheduler."""
     if not command.run_time_ms or command.repeats:
         return ()
-    for (name,) in tx.db.run("names_of_template_schedulers", command.name, _MAX_RECORDING):
+    for (name,) in sql.names_of_template_schedulers(tx.db, command.name, _MAX_RECORDING):
         if definition_scopes.check_scheduler(tx.db, name, command.allowed) is None:
             return (_NOT_A_TICK.format(name=name),)
     return ()

@@ -7,6 +7,7 @@ from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.schedules.facts import Finding, Kind
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.state import Concurrency
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.ticks import tick_findings
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_common.ticks import SUSPENDED
@@ -36,7 +37,7 @@ def overlap_objection(history: History) -> str | None:
     """Say if Run now would overlap a run under Forbid."""
     name = history.stored.definition.name
     is_forbid = history.stored.definition.spec.concurrency_policy == Concurrency.FORBID
-    if is_forbid and history.db.run("other_open_run", history.stored.number, 0):
+    if is_forbid and sql.other_open_run(history.db, history.stored.number, 0):
         return f"A run of {name} is unfinished, and its policy is Forbid."
     return None
 

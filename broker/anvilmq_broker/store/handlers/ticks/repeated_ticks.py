@@ -19,7 +19,13 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.queues.dead_letters import FailedTick
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.store.handlers.ticks import repeat_warnings
-from anvilmq_broker.store.rows import definition_scopes, manual_rows, scheduler_rows, tick_rows
+from anvilmq_broker.store.rows import (
+    definition_scopes,
+    manual_rows,
+    run_sources,
+    scheduler_rows,
+    tick_rows,
+)
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
@@ -71,10 +77,10 @@ def of_rerun(tx: Transaction, command: RunTemplate, template: Template) -> Repea
     if not queue_scope.allowed(earlier.queue, command.allowed):
         return None
     tick = tick_rows.of_jobs(tx.db, [earlier.number]).get(earlier.number)
-    rows = tx.db.run("flow_source", earlier.number)
-    if tick is None or not rows or command.run_time_ms != RunSource(*rows[0]).run_time_ms:
+    source = run_sources.find(tx.db, earlier.number)
+    if tick is None or source is None or command.run_time_ms != source.run_time_ms:
         return None
-    if not _has_same_inputs(RunSource(*rows[0]), command, template):
+    if not _has_same_inputs(source, command, template):
         return None
     name = earlier.origin.scheduler
     if definition_scopes.check_scheduler(tx.db, name, command.allowed) is not None:
@@ -92,8 +98,8 @@ def with_period(tx: Transaction, command: RunTemplate, run: RunValues) -> RunVal
     earlier = tx.load(command.repeats) if command.repeats else None
     if earlier is None or not queue_scope.allowed(earlier.queue, command.allowed):
         return run
-    sources = [RunSource(*row) for row in tx.db.run("flow_source", earlier.number)]
-    return run.like(sources[0]) if sources and sources[0].run_time_ms == run.at_ms else run
+    source = run_sources.find(tx.db, earlier.number)
+    return run.like(source) if source is not None and source.run_time_ms == run.at_ms else run
 
 
 def rerun_warnings(tx: Transaction, command: RunTemplate, tick: RepeatedTick) -> tuple[str, ...]:

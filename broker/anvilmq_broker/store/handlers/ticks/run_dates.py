@@ -23,8 +23,9 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules import localtime, schedule, tick_records
 from anvilmq_broker.domain.schedules.facts import format_id
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.handlers.ticks import repeat_warnings, repeated_ticks
-from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.rows import definition_scopes, run_sources, scheduler_rows
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.transaction import Transaction
 
@@ -58,7 +59,7 @@ def of_template_run(tx: Transaction, command: RunTemplate, at_ms: int) -> tuple[
     """Warn about each tick of the template's schedulers that has the run's time or date."""
     day = _day_at(at_ms, command.time_zone)
     warnings = []
-    for (name,) in tx.db.run("names_of_template_schedulers", command.name, _MAX_SCHEDULERS):
+    for (name,) in sql.names_of_template_schedulers(tx.db, command.name, _MAX_SCHEDULERS):
         stored = scheduler_rows.find(tx.db, name)
         if stored is None or definition_scopes.check_scheduler(tx.db, name, command.allowed):
             continue
@@ -88,8 +89,8 @@ def of_retried_direct_runs(tx: Transaction, jobs: Iterable[Listed]) -> tuple[str
     flows = dict.fromkeys(job.flow for job in jobs if job.flow and not job.scheduler)
     warnings = []
     for flow in itertools.islice(flows, _MAX_RETRIED_RUNS):
-        for row in tx.db.run("flow_source", flow.number):
-            own = RunSource(*row)
+        own = run_sources.find(tx.db, flow.number)
+        if own is not None:
             zone = own.time_zone or localtime.DEFAULT_ZONE
             states_time = own.run_time_ms != flow.created_ms
             runs = _direct_runs(tx, own.template, own.run_time_ms, zone, states_time=states_time)
@@ -107,21 +108,23 @@ def _direct_runs(
 
     The newest comes first, so that one which starts during a question causes a new warning.
     """
-    rows = tx.db.run(
-        "template_runs_for_times",
+    rows = sql.template_runs_for_times(
+        tx.db,
         template,
         _MAX_RECENT_RUNS,
         at_ms - _SAME_DATE_MS,
         at_ms + _SAME_DATE_MS,
     )
-    for number, created_ms, queue_id, other_ms, other_zone in sorted(rows, reverse=True):
-        if not states_time and other_ms == created_ms:
+    for row in sorted(rows, key=lambda row: row.root_id, reverse=True):
+        if not states_time and row.run_time_ms == row.created_ms:
             continue  # Neither run states a time.
-        if _is_same_time(at_ms, zone, other_ms, other_zone or zone):
-            (row,) = tx.db.run("flow_source", number)
-            date = date_at(other_ms, other_zone or zone)
-            ref = JobRef(number, created_ms)
-            yield _DirectRun(ref, tx.queue_name(queue_id), RunSource(*row), date)
+        other_zone = row.time_zone or zone
+        if _is_same_time(at_ms, zone, row.run_time_ms, other_zone):
+            source = run_sources.find(tx.db, row.root_id)
+            assert source is not None
+            date = date_at(row.run_time_ms, other_zone)
+            ref = JobRef(row.root_id, row.created_ms)
+            yield _DirectRun(ref, tx.queue_name(row.queue_id), source, date)
 
 
 def _values(source: RunSource) -> dict[str, object]:

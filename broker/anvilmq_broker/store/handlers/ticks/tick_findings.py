@@ -8,6 +8,7 @@ from anvilmq_broker.domain.messages.repairs import Inclusion
 from anvilmq_broker.domain.schedules import facts
 from anvilmq_broker.domain.schedules.facts import Finding, Kind, format_id
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.rows.histories import History
 
 RESTORED: Final = "it may have run since the backup"
@@ -50,13 +51,13 @@ def of_completed_steps(history: History, record: TickRecord) -> list[Finding]:
     """Return a doubt if a new run would repeat steps that the tick's unsuccessful run completed."""
     if record.run is None or not record.has_steps:
         return []
-    rows = history.db.run("completed_steps_of_run", record.run_id, _MAX_NAMED_STEPS + 1)
+    rows = sql.completed_steps_of_run(history.db, record.run.number, _MAX_NAMED_STEPS + 1)
     names = sorted({repr(name) for (name,) in rows[:_MAX_NAMED_STEPS]})
     if len(rows) > _MAX_NAMED_STEPS:
         names.append("and others")
     if names:
         return [Finding(Kind.DOUBT, f"these completed steps would run again: {', '.join(names)}")]
-    is_stored = history.db.run("job_state", record.run.number, record.run.created_ms)
-    if is_stored and not history.db.run("durable_job_of_run", record.run_id):
+    is_stored = sql.job_state(history.db, record.run.number, record.run.created_ms)
+    if is_stored and not sql.durable_job_of_run(history.db, record.run.number):
         return []
     return [Finding(Kind.DOUBT, "any steps that its run completed would run again")]

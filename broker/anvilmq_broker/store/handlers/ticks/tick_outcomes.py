@@ -13,6 +13,7 @@ from anvilmq_broker.domain.messages.tick_history import Cause, Outcome, TickSour
 from anvilmq_broker.domain.schedules import tick_records, waiting
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.state import FinishReason, State
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.rows import manual_rows, run_record_rows, scheduler_rows, tick_rows
 from anvilmq_broker.store.rows.tick_rows import Tick, TickWriter
 from anvilmq_broker.store.transaction import Transaction
@@ -102,19 +103,19 @@ def record_removals(tx: Transaction, jobs: Sequence[Job]) -> None:
 def after_restore(tx: Transaction) -> None:
     """Make the records agree with a restored database, from which salvage may have dropped runs."""
     position = (0, 0)
-    while rows := tx.db.run("recount_open_ticks", *position, _RESTORE_PAGE):
+    while rows := sql.recount_open_ticks(tx.db, *position, _RESTORE_PAGE):
         writer = TickWriter(tx.db, tx.now_ms)
-        for open_runs, *columns in rows:
-            before = TickRecord(*columns)
-            after = replace(before, open_runs=open_runs, waits=Waits.NO.value)
-            if open_runs < before.open_runs:
+        for row in rows:
+            before = tick_rows.to_record(row)
+            after = replace(before, open_runs=row.actual_open_runs, waits=Waits.NO.value)
+            if row.actual_open_runs < before.open_runs:
                 after = replace(after, outcome=Outcome.UNKNOWN.value)
             if after != before:
                 writer.save(before, after)
             position = (before.scheduler_id, before.tick_ms)
         writer.flush()
-    tx.db.run("flag_restored_ticks")
-    tx.db.run("recount_lost_manual_runs")
+    sql.flag_restored_ticks(tx.db)
+    sql.recount_lost_manual_runs(tx.db)
 
 
 def _causes_of_replacements(tx: Transaction, runs: Sequence[Job]) -> dict[int, Cause]:
@@ -122,7 +123,7 @@ def _causes_of_replacements(tx: Transaction, runs: Sequence[Job]) -> dict[int, C
     replaced = [run for run in runs if run.finish_reason == FinishReason.REPLACED]
     started = {run.number for run in replaced if run.starts}
     if flows := sorted(run.number for run in replaced if run.level):
-        started.update(number for (number,) in tx.db.run_each("started_flows", flows))
+        started.update(number for (number,) in sql.started_flows(tx.db, flows))
     return {
         run.number: Cause.REPLACED if run.number in started else Cause.NO_WORKER for run in replaced
     }
@@ -144,7 +145,7 @@ def _delay_ended_trees(tx: Transaction, roots: set[int]) -> None:
 
 def _delay_trigger(tx: Transaction, run: Job) -> None:
     if run.origin is not None:
-        tx.db.run("set_manual_delay", run.origin.number, run.number, _delay_of_retry(tx, run))
+        sql.set_manual_delay(tx.db, run.origin.number, run.number, _delay_of_retry(tx, run))
 
 
 def _delay_of_retry(tx: Transaction, run: Job) -> int:
@@ -178,12 +179,12 @@ def _failed_steps(tx: Transaction, runs: Sequence[Job]) -> dict[int, str]:
     roots = {
         run.number: run for run in runs if run.finish_reason in _INHERITED_FAILURES and run.level
     }
-    rows = tx.db.run_each("failed_children_of_runs", sorted(roots)) if roots else []
+    rows = sql.failed_children_of_runs(tx.db, sorted(roots)) if roots else []
     # Optional steps may have failed too, so prefer a child that the root names or quotes.
     ranked = []
     for root, child, key, error in rows:
         run = roots[root]
         is_named = run.caused_by is not None and run.caused_by.number == child
-        is_quoted = bool(error) and error[: tick_records.MAX_MESSAGE] in run.finish_message
+        is_quoted = bool(error and error[: tick_records.MAX_MESSAGE] in run.finish_message)
         ranked.append((is_named, is_quoted, -child, root, key))
     return {root: key for *_, root, key in sorted(ranked)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -24,7 +25,7 @@ class Ancestry:
         children = sorted({job.number for job in jobs if job.level > 1})
         if not children:
             return
-        for child, parent, key, is_owner in tx.db.run_each("edges_above", children):
+        for child, parent, key, is_owner in sql.edges_above(tx.db, children):
             self._parents[child] = parent
             self._keys[child] = key
             if is_owner:

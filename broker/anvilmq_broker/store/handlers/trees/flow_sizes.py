@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -13,5 +14,5 @@ def count_exempt(tx: Transaction, root: int) -> int:
     This reads the whole flow, so call it only when the flow would otherwise be too large.
     """
     cutoff_ms = tx.now_ms - retention.DEFAULT.completed_ms
-    [(count,)] = tx.db.run("expired_graph_jobs", root, cutoff_ms)
+    [(count,)] = sql.expired_graph_jobs(tx.db, root, cutoff_ms)
     return int(count)

@@ -6,6 +6,7 @@ from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_DESCENDANTS: Final = 1_000
@@ -53,7 +54,7 @@ def _walk(tx: Transaction, tops: Sequence[Job], limit: int) -> dict[int, int] | 
     parents: dict[int, int] = {}
     level = first_level = {job.number for job in tops if job.flow is not None}
     while level:
-        rows = tx.db.run_each("child_edges", sorted(level), limit + 1 - len(parents))
+        rows = sql.child_edges(tx.db, sorted(level), limit + 1 - len(parents))
         children = {child: parent for parent, child, _, _ in rows}
         parents |= children
         if len(parents) > limit:
