@@ -17,7 +17,7 @@ spec:
       delaySeconds: 10
   retention:
     completedSeconds: 3600
-    maxCompleted: 100000           # With only a time, the queue would keep 10,000.
+    maxCompleted: 100000           # Defaults to a million.
     maxFailed: 50000
   groups:
     onFailure: Halt                # Stop a group when one of its jobs fails permanently.
