@@ -23,6 +23,8 @@ from tests.compatibility.broker import BASELINE
 from tests.compatibility.node_exports import node
 
 ROOT = Path(__file__).parents[2]
+_SDK_PACKAGES = ("anvilmq.", "anvilmq_local.")
+"""`anvilmq.testing` exports the stubs of local runs."""
 REQUIRED = " requires "
 """Marks a requirement on the caller. Removing one is compatible, and adding one is not."""
 SPECIAL_METHODS = {
@@ -74,7 +76,7 @@ def _python_names():
 
 def _describe(path, value):
     yield path
-    if not str(getattr(value, "__module__", "")).startswith("anvilmq."):
+    if not str(getattr(value, "__module__", "")).startswith(_SDK_PACKAGES):
         return
     if inspect.isroutine(value):
         yield from _signature(path, value)
@@ -93,7 +95,7 @@ def _members(path, cls):
         )
     names = set()
     for base in cls.__mro__:
-        if base.__module__.startswith("anvilmq."):
+        if base.__module__.startswith(_SDK_PACKAGES):
             names.update(vars(base), inspect.get_annotations(base))
             if inspect.isfunction(base.__init__) and base.__init__.__code__.co_filename.endswith(
                 ".py"
