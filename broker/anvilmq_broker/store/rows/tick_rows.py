@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.common import JobRef
@@ -26,11 +27,10 @@ TOTALS: Final = 0
 """The scheduler ID under which `tick_histories` holds the sum of all other rows."""
 COUNTED: Final = tuple(outcome for outcome in Outcome if outcome is not Outcome.UNKNOWN)
 """The outcomes that `tick_days` counts."""
-_DAY_COLUMNS: Final = (*COUNTED, Severity.NOTABLE, Severity.LOST)
 _PAGE_SIZE: Final = 250
 
 
-class TickOfRun(NamedTuple):
+class TickOfRun(msgspec.Struct, frozen=True, gc=False):
     """The run that a job is part of, and the record of that run's tick."""
 
     root: int
@@ -334,7 +334,7 @@ class TickWriter:
                 lost=counts.get(Severity.LOST, 0),
             )
             for (scheduler_id, day), counts in self._days.items()
-            if any(count and column in _DAY_COLUMNS for column, count in counts.items())
+            if any(counts.values())
         ]
         if days:
             sql.count_tick_days(self._db, days)
@@ -358,9 +358,11 @@ class TickWriter:
         self._changed[record.scheduler_id, record.tick_ms] = recent
 
     def _count(self, record: TickRecord, sign: int) -> None:
-        if record.current_outcome is not Outcome.UNKNOWN:
+        outcome = record.current_outcome
+        if outcome is not Outcome.UNKNOWN:
             severity = health.severity(record)
             for day, count in tick_records.counts_by_day(record, self._first_day):
                 counts = self._days[record.scheduler_id, day]
-                counts[record.current_outcome] += sign * count
-                counts[severity] += sign * count
+                counts[outcome] += sign * count
+                if severity is not Severity.ROUTINE:
+                    counts[severity] += sign * count

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.client_ids import identity_tag
-from anvilmq_broker.domain.jobs import error_patterns
+from anvilmq_broker.domain.jobs import error_lines
 from anvilmq_broker.domain.messages.admin import BulkAction
 from anvilmq_broker.domain.messages.common import ErrorInfo
 from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
@@ -196,5 +196,5 @@ def test_repeated_error_groups_derive_no_pattern_again(
     add_failed_jobs(store, 300)
     query = ListJobs(JobFilter(), group_errors=True)
     first = store.query(query)
-    monkeypatch.delattr(error_patterns, "_VARYING")
+    monkeypatch.delattr(error_lines, "_VARYING")
     assert store.query(query) == first

@@ -229,7 +229,7 @@ def _recompute(
     unfinished jobs. `starts` holds the number of jobs that the group has just started, and the
     group's new position in the ready queue. It is empty if no jobs were started.
     """
-    groups = list(group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes)))
+    groups = group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes))
     for group in groups:
         group.members += changes[group.group_id]
         if starts:
