@@ -7,7 +7,9 @@ are large, as they are with long errors or with the results of removed jobs.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
@@ -20,7 +22,7 @@ _ROWS_PER_PASS: Final = 200
 _EVENTS_PER_PASS: Final = 3_000
 
 
-class EventRow(NamedTuple):
+class EventRow(msgspec.Struct, frozen=True):
     """The events of one commit."""
 
     first: int

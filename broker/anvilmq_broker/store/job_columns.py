@@ -4,10 +4,12 @@ derived from them.
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
+
+import msgspec
 
 
-class Column(NamedTuple):
+class Column(msgspec.Struct, frozen=True):
     """A column, and the field of a domain value that it stores.
 
     Attributes:

@@ -12,6 +12,8 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+import msgspec
+
 from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
@@ -37,7 +39,7 @@ _COUNT_DUE: Final = {
 }
 
 
-class Head(NamedTuple):
+class Head(msgspec.Struct, frozen=True):
     """The first job at one priority."""
 
     priority: int

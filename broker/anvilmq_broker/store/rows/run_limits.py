@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache, partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -60,7 +60,7 @@ class CurrentLimits:
         return spec.concurrency.limit
 
 
-class RunCounts(NamedTuple):
+class RunCounts(msgspec.Struct, frozen=True):
     """The runs of a template that its limit does not count, and those waiting for a slot."""
 
     uncounted: int = 0

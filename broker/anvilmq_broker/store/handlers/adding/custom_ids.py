@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
+import msgspec
+
 from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
@@ -29,7 +31,7 @@ class Match(NamedTuple):
     state: int
 
 
-class _Lookup(NamedTuple):
+class _Lookup(msgspec.Struct, frozen=True):
     """The stored jobs that have certain custom IDs.
 
     Attributes:

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import cleanup, graph
@@ -26,7 +27,7 @@ from anvilmq_broker.store.transaction import Transaction
 _UNOPENED: Final = OWNER | UNRESOLVED
 
 
-class _Node(NamedTuple):
+class _Node(msgspec.Struct, frozen=True):
     """The part of an unfinished job that shows whether it is running or waiting."""
 
     number: int

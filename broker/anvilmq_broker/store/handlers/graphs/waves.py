@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -41,7 +41,7 @@ _OWNERS: Final = (StepKind.ROOT, StepKind.TEMPLATE)
 Sources = Mapping[str, Source]
 
 
-class Task(NamedTuple):
+class Task(msgspec.Struct, frozen=True):
     """The work to do for one node.
 
     Attributes:

@@ -7,7 +7,9 @@ failures since its last start, and any job that is not among them may have been 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
@@ -23,7 +25,7 @@ CAUSE: Final = "overtaken"
 FILTER_REMEDY: Final = "name it by its ID, or include overtaken jobs"
 
 
-class _Failures(NamedTuple):
+class _Failures(msgspec.Struct, frozen=True):
     """The columns of a group that record the jobs that have ended since its last start."""
 
     own_concurrency: int | None = None
@@ -49,7 +51,7 @@ class _Failures(NamedTuple):
         return self.previous_failed < number
 
 
-class _Ended(NamedTuple):
+class _Ended(msgspec.Struct, frozen=True):
     queue: str
     group_id: str
     number: int

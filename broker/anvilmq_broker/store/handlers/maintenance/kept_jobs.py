@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema, sql
@@ -21,7 +23,7 @@ _NOT_COMPLETED: Final = 0
 """The `graph_completed_at` of a job whose graph can continue, or whose scheduler keeps its flow."""
 
 
-class Expiry(NamedTuple):
+class Expiry(msgspec.Struct, frozen=True):
     """Why a default setting would remove a job.
 
     Attributes:

@@ -7,7 +7,7 @@ No command may run between two pages, because a statement cannot tell new times 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -92,7 +92,7 @@ def _shift_with(
     return lambda db, keys, shift: statement(db, keys, shift.back_ms, shift.now_ms)
 
 
-class _Phase(NamedTuple):
+class _Phase(msgspec.Struct, frozen=True):
     """The statement that lists the keys of one kind of row, and the change to those rows."""
 
     find: Callable[..., Sequence[Row]]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids
@@ -20,7 +20,7 @@ from anvilmq_broker.store.transaction import Transaction
 from anvilmq_common.jobs import UNAVAILABLE
 
 
-class NamedSteps(NamedTuple):
+class NamedSteps(msgspec.Struct, frozen=True):
     """The steps to mark by the names that the request gave them, and the names of those that are
     already done.
 

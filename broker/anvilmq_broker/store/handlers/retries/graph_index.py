@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
-from typing import NamedTuple
+
+import msgspec
 
 from anvilmq_broker.domain.jobs.job import UNRESOLVED, Job
 from anvilmq_broker.domain.messages.common import JobRef
@@ -16,7 +17,7 @@ from anvilmq_broker.store.rows import graph_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
-class Changes(NamedTuple):
+class Changes(msgspec.Struct, frozen=True):
     """The numbers of the nodes that a retry changes.
 
     Attributes:

@@ -6,6 +6,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from typing import Final, NamedTuple
 
+import msgspec
+
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import graph, step_rules
@@ -30,7 +32,7 @@ _UNSUCCESSFUL: Final = (State.FAILED, State.CANCELLED)
 _NESTING: Final = (StepKind.TEMPLATE, StepKind.FOR_EACH)
 
 
-class ReopenedRun(NamedTuple):
+class ReopenedRun(msgspec.Struct, frozen=True):
     """A finished run of a template that a retry continues. `members` are the numbers of its jobs,
     apart from calls.
     """

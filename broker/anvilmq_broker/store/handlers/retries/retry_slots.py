@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import rejections
@@ -49,7 +50,7 @@ class Renewal(NamedTuple):
     members: list[int]
 
 
-class SlotPlan(NamedTuple):
+class SlotPlan(msgspec.Struct, frozen=True):
     """The changes that a retry makes to slots.
 
     Attributes:

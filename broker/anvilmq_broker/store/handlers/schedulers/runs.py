@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids, rejections
@@ -37,7 +38,7 @@ replacement is rejected.
 Outcome = JobRef | Rejection
 
 
-class RenderedRun(NamedTuple):
+class RenderedRun(msgspec.Struct, frozen=True):
     """A rendered run.
 
     Attributes:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from anvilmq_broker.domain.flows import slots
 from anvilmq_broker.domain.jobs.job import CLEANUP, Job, truncate_message
@@ -17,7 +19,7 @@ from anvilmq_broker.store.transaction import Transaction
 _MAX_NAMES: Final = 5
 
 
-class Messages(NamedTuple):
+class Messages(msgspec.Struct, frozen=True):
     """The finish messages of the run, of its failed steps by number, and of its other steps."""
 
     run: str

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import parameters
@@ -31,7 +31,7 @@ from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
 
 
-class RepeatedTick(NamedTuple):
+class RepeatedTick(msgspec.Struct, frozen=True):
     """The tick that a new run counts for. `date` is that run's `$(run.date)`, if it is known.
 
     If the run repeats the trigger in `manual`, it has that trigger's time and entry instead.

@@ -11,7 +11,9 @@ from __future__ import annotations
 import itertools
 import json
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from anvilmq_broker.domain.flows.template import Template
 from anvilmq_broker.domain.jobs.view import Listed
@@ -38,7 +40,7 @@ _LAST_DAY: Final = schedule.LAST_MS // tick_records.DAY_MS - 1
 _DOES_WORK: Final = (Outcome.UNFINISHED, Outcome.COMPLETED)
 
 
-class _DirectRun(NamedTuple):
+class _DirectRun(msgspec.Struct, frozen=True):
     ref: JobRef
     queue: str
     source: RunSource
