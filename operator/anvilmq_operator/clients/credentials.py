@@ -104,6 +104,12 @@ class _Kubeconfig:
             self._configuration.cert_file,
             self._configuration.key_file,
         )
+        try:
+            self.tls.context()
+        except OSError as error:
+            raise SettingsInvalid(
+                [f"--kubeconfig: cannot load the certificates of {access.kubeconfig}: {error}"]
+            ) from None
 
     async def headers(self) -> dict[str, str]:
         # If the token has expired, this runs the exec plugin and waits for it. The lock lets

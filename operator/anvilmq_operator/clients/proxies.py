@@ -24,6 +24,8 @@ def proxy_for(server: str, configured_proxy: str | None) -> URL | None:
     exemptions = variables.get("no", "").split(",")
     if any(_is_exempt(url, exemption.strip()) for exemption in exemptions):
         return None
+    if "://" not in proxy:
+        proxy = f"http://{proxy}"
     # Proxy passwords are not supported, and aiohttp would include one in its error messages.
     return URL(proxy).with_user(None)
 

@@ -13,6 +13,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from anvilmq_common.settings import SettingsInvalid
 from anvilmq_operator.clients import connection
 from anvilmq_operator.clients.kube import BULK_LANE, Kube, broker_lane
 from anvilmq_operator.clients.proxies import proxy_for
@@ -237,12 +238,28 @@ async def test_exec_plugin_can_provide_a_client_certificate(server, connect, tmp
     assert "Authorization" not in server.requests[0].headers
 
 
+async def test_client_key_of_another_certificate_is_rejected_at_startup(connect, tmp_path):
+    certificate_file = tmp_path / "client.crt"
+    certificate_file.write_bytes(self_signed("operator", "operator").certificate)
+    key_file = tmp_path / "client.key"
+    key_file.write_bytes(self_signed("other", "other").key)
+    with pytest.raises(SettingsInvalid, match="--kubeconfig: cannot load the certificates"):
+        connect({"client-certificate": str(certificate_file), "client-key": str(key_file)})
+
+
 @pytest.mark.parametrize("variable", ["HTTPS_PROXY", "https_proxy", "ALL_PROXY"])
 @pytest.mark.parametrize("user", [None, {"token": "first"}], ids=["service account", "kubeconfig"])
 async def test_requests_use_the_proxy(server, connect, proxy, monkeypatch, variable, user):
     url, request_lines = proxy
     monkeypatch.setenv(variable, url)
     assert await request(connect(user))
+    assert request_lines == [f"CONNECT 127.0.0.1:{server.http.port} HTTP/1.1"]
+
+
+async def test_proxy_without_a_scheme_is_an_http_proxy(server, connect, proxy, monkeypatch):
+    url, request_lines = proxy
+    monkeypatch.setenv("HTTPS_PROXY", url.removeprefix("http://"))
+    assert await request(connect())
     assert request_lines == [f"CONNECT 127.0.0.1:{server.http.port} HTTP/1.1"]
 
 
