@@ -1,7 +1,5 @@
 """Run a benchmark and print its results. The exit code is 1 if a job is lost or delivered twice."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import sys

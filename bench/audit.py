@@ -1,7 +1,5 @@
 """Counts one account's requests in the Kubernetes API server's audit log."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter, defaultdict

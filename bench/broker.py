@@ -1,7 +1,5 @@
 """A real broker whose CPU time, memory and metrics can be sampled."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -5,8 +5,6 @@ Each broker has one producer and one worker. The total number of jobs, adds in f
 the same in every case.
 """
 
-from __future__ import annotations
-
 import argparse
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@
 The broker's CPU time includes serving that client. The CLI's CPU time excludes its startup.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

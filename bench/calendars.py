@@ -4,8 +4,6 @@ It calls the store directly, on a libSQL file with a fake clock. Each figure is 
 longest single call. The caches are emptied before each step, as they are after a restart.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import time

@@ -5,8 +5,6 @@ Each turn times `delay` while it builds a backlog of empty, 10 ms and 100 ms tas
 prefork worker, and times each kind of task from the first to the last. The tasks store no result.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

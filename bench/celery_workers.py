@@ -5,8 +5,6 @@ Memory is the proportional set size of the worker and its four processes, after 
 another task.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -4,8 +4,6 @@ The harness sends `go` and `stop` on standard input. The client prints `ready`, 
 results as JSON. Timestamps use CLOCK_MONOTONIC, which all processes on a machine share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import resource

@@ -2,8 +2,6 @@
 alternating runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

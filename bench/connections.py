@@ -5,8 +5,6 @@ The workers speak the Work protocol directly, because one SDK client per worker 
 single process. Afterwards, every worker must receive and complete one job.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

@@ -6,8 +6,6 @@ backlog is added after it, so failed jobs and flows are the oldest rows. Request
 the two dashboards.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -1,7 +1,5 @@
 """A TCP proxy that puts a local server at the distance of another availability zone."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -2,8 +2,6 @@
 in alternating turns.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 from collections.abc import Iterator

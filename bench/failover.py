@@ -5,8 +5,6 @@ in acknowledged adds on either replica, or in deliveries, and includes the SDK's
 acknowledged job must run exactly once.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

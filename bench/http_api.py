@@ -1,7 +1,5 @@
 """Compares the rate and latency of adds over the HTTP API with those of unary gRPC calls."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -2,8 +2,6 @@
 that is due.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

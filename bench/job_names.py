@@ -4,8 +4,6 @@ The same number of jobs with one name is the control. Each round adds its own na
 each name would grow.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

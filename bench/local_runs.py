@@ -6,8 +6,6 @@ The containers need an engine: run this under `python -m tools.cluster with-engi
 broker. The benchmark `pipelines` times the same chain in a cluster.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

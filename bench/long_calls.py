@@ -6,8 +6,6 @@ receives a job. The delay is also reported as the CPU time that the broker used 
 depends less on the machine's load.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Blocks vacuum during part of the soak, and checks that PostgreSQL recovers afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -5,8 +5,6 @@ The engine runs in this process on a libSQL file. Each queue has completed, fail
 and grouped jobs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

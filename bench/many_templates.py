@@ -2,8 +2,6 @@
 retained runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from pathlib import Path

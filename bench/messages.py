@@ -1,7 +1,5 @@
 """Messages between the benchmark harness and its client processes."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

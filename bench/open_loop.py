@@ -4,8 +4,6 @@ Latency runs from the time a job was due to be added until its handler starts, s
 cannot hide delays by slowing the producers. A backlog slope of 0 means that the workers keep up.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 

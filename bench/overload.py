@@ -5,8 +5,6 @@ total. Meanwhile, another client adds small jobs and records the most CPU time t
 during one add.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

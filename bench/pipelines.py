@@ -7,8 +7,6 @@ timed from its creation until its status shows success. The cases take turns, af
 warms up the runner.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Writes a benchmark's results to the README and the manual."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterable

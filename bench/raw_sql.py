@@ -4,8 +4,6 @@ It uses the same database driver, but only one table without history, constraint
 records.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The workers run in one process, each on its own connection, and hold no jobs. Af
 must deliver one job per worker.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -3,8 +3,6 @@
 Each version runs its own code, so the ratios include its clients as well as its broker.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import subprocess

@@ -3,8 +3,6 @@
 The run fails if the number of stored jobs keeps growing, because retention then cannot keep up.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

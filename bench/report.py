@@ -1,7 +1,5 @@
 """Formats benchmark runs as a table of medians and ranges."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from pathlib import Path

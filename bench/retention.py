@@ -5,8 +5,6 @@ The kept jobs are the items of loops whose runs wait for an approval. They are i
 the removed jobs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

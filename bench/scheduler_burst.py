@@ -2,8 +2,6 @@
 another queue.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -1,7 +1,5 @@
 """Creates many schedulers and lists the jobs that they produced."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

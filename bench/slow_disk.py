@@ -1,7 +1,5 @@
 """Simulates a cloud volume by delaying every flush of the processes that a benchmark starts."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

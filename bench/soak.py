@@ -9,8 +9,6 @@ With --store postgres, another session holds a snapshot during the second quarte
 vacuum. The run also fails unless the dead rows are reclaimed afterwards.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

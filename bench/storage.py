@@ -1,7 +1,5 @@
 """Helpers for benchmarks that call the broker's storage layer directly, without gRPC."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ Each transaction settles the previous batch and starts a new one. In the "direct
 idle and each job is written as active. In the "queued" case, jobs are claimed from the ready queue.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ Both parts call the store directly, on a libSQL file with a fake clock. The year
 exceeds its bounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections import Counter

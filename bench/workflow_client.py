@@ -2,8 +2,6 @@
 or runs twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import itertools

@@ -5,8 +5,6 @@ That process starts the workflows, runs their empty steps and waits for their re
 flushed to disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

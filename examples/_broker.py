@@ -3,8 +3,6 @@
 Your own programs do not need this module, because they connect to a broker that is already running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

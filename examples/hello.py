@@ -2,8 +2,6 @@
 it with `make run`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -10,8 +10,6 @@ Broker schema to brokerDefaults in the chart's values.schema.json. It lists ever
 pod or a reference for Kustomize.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

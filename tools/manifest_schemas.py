@@ -2,8 +2,6 @@
 model of a pod.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

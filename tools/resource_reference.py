@@ -1,7 +1,5 @@
 """Generate docs/reference/resources.md from the CRDs."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ class, function or module. The source is parsed rather than imported, so signatu
 are written and no integration has to be installed.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

@@ -3,8 +3,6 @@
 The method is described in docs/explanation/performance.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -7,8 +7,6 @@ documentation recommends for short tasks, and Dramatiq uses its default of eight
 project does not depend on either, so they are imported by name.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Installs the programs and packages for the comparison under build/."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

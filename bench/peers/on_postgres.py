@@ -1,7 +1,5 @@
 """Starts AnvilMQ and Graphile Worker with empty tables on one PostgreSQL server."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs a RabbitMQ server on loopback, with its data in one directory."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

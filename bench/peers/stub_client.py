@@ -4,8 +4,6 @@ without an SDK does.
 The worker claims as many jobs as it has slots, runs them, and settles them in one call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Starts each of the compared systems in a directory of its own."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The loads of the comparison, and the figures that are derived from a run."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import NamedTuple
 

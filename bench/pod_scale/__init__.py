@@ -7,8 +7,6 @@ counted in the API server's audit log. A loop fails unless its FlowRun succeeds 
 exactly once, or once per attempt if it fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable

@@ -2,8 +2,6 @@
 credentials.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

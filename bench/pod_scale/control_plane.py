@@ -2,8 +2,6 @@
 scheduler or a node.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Starts one checkout's operator and broker on a new control plane."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ its variable ITEM.
 It then fails if that item is one of `Kubelet.failing`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

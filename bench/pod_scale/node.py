@@ -4,8 +4,6 @@ A pod of a Job starts at once, prints a line, and then does what its `Program` s
 becomes ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

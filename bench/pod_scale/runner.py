@@ -2,8 +2,6 @@
 gave its pod.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import urllib.request

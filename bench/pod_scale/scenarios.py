@@ -1,7 +1,5 @@
 """The workloads of the benchmark. Each one runs once on a new installation."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

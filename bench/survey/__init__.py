@@ -7,8 +7,6 @@ Some operations, such as a search or a retry by filter, must grow. Use a new --s
 to which no code has been tuned.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

@@ -1,7 +1,5 @@
 """The CLI's commands. Each figure includes the start of the CLI, which `version` shows alone."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Fills a broker with a random mixture of jobs, queues, schedules and runs."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Measures the CPU time that an operation takes in every process."""
 
-from __future__ import annotations
-
 import re
 import resource
 import sys

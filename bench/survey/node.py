@@ -1,7 +1,5 @@
 """The Node.js client, through its BullMQ layer. client.mjs defines the operations."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The Python SDK's calls and handlers."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from functools import partial

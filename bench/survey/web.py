@@ -1,7 +1,5 @@
 """The dashboard's pages, the HTTP API and the metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

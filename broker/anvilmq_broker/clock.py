@@ -1,7 +1,5 @@
 """Time sources. The broker receives its clock as a dependency, so that tests can control time."""
 
-from __future__ import annotations
-
 import time
 from typing import Final, Protocol
 

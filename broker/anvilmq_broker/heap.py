@@ -4,8 +4,6 @@ Measuring needs Linux, and returning memory needs glibc. On other systems those 
 nothing.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import mmap

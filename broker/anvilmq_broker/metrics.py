@@ -5,8 +5,6 @@ record many equal observations in one call. The supervisor merges the snapshots 
 with prometheus-client.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate

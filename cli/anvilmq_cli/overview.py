@@ -1,7 +1,5 @@
 """Lists the top-level commands by task in `anvilmq --help`."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_cli.suggestions import SuggestingGroup

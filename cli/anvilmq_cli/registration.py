@@ -4,8 +4,6 @@ A command is a sync or async function that takes a `Cli` followed by its Typer p
 returns an exit code, or None for success.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Container

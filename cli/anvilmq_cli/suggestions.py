@@ -1,7 +1,5 @@
 """Names the right command for a command or an option of another tool, such as `queue purge`."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from typer.core import TyperGroup

@@ -5,8 +5,6 @@ one still run. That is dangerous if the skipped step was a check that should gua
 warns of this in advance, and the broker reports it when it happens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The ssl module reports dates only for a peer, and `cryptography` would add to ev
 memory.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Parses durations such as "1h30m", for the SDK and for the settings of each program."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

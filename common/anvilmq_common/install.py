@@ -1,7 +1,5 @@
 """Reports the optional dependencies that are not installed."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import importlib.util
 import json

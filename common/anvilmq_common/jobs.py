@@ -1,7 +1,5 @@
 """Rules about results and retries that both the broker and its workers apply."""
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_RESULT_BYTES: Final = 256 << 10

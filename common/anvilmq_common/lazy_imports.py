@@ -4,8 +4,6 @@ A generated protobuf module, including those of Google's libraries, imports its 
 register their descriptors. Some of AnvilMQ's own imports connect signals, or must precede a fork.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The errors for features that need a POSIX system or an optional dependency."""
 
-from __future__ import annotations
-
 import sys
 
 

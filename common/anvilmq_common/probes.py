@@ -1,7 +1,5 @@
 """A minimal HTTP/1.1 server for probes and metrics. It handles one request per connection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -5,8 +5,6 @@ The broker resolves references in data, the runner in pods, and the dashboard dr
 that they imply.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from contextlib import suppress

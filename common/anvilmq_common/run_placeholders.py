@@ -1,7 +1,5 @@
 """Formats the values of `$(run.id)`, `$(run.time)` and `$(run.date)`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final
 

@@ -5,8 +5,6 @@ variable, and an empty variable counts as unset. This builds on argparse because
 for a settings library would slow down every start.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.metadata
 import re

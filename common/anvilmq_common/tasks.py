@@ -1,7 +1,5 @@
 """Keeps a program from running on without one of its background tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Facts about a schedule's history that both the broker and its clients use."""
 
-from __future__ import annotations
-
 from typing import Final
 
 SUSPENDED: Final = "the scheduler was suspended"

@@ -1,7 +1,5 @@
 """Formats timestamps (Unix milliseconds) and durations for display."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The format of the tokens file, which the broker reads and the operator maintains."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Any, Final

@@ -2,8 +2,6 @@
 before a retry.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The dashboard's routes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from starlette.applications import Starlette

@@ -1,7 +1,5 @@
 """Serves the dashboard beside a development broker. Importing it needs no dashboard extra."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Runs the dashboard's HTTP server on the caller's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

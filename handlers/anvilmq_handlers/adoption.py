@@ -1,7 +1,5 @@
 """Support for handlers whose work outlives the worker, and is adopted by the next one."""
 
-from __future__ import annotations
-
 from anvilmq._worker import embedding
 from anvilmq.context import Job
 

@@ -1,7 +1,5 @@
 """An app that passes jobs to one handler."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs a local command for each attempt."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

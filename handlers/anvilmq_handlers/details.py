@@ -1,7 +1,5 @@
 """The job details that every kind of handler receives."""
 
-from __future__ import annotations
-
 import string
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Turns a program's output into a job's log and result, using bounded memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Sends an HTTP request for each attempt."""
 
-from __future__ import annotations
-
 import contextlib
 import urllib.request
 from collections.abc import Awaitable, Callable, Collection, Mapping

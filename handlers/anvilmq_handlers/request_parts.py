@@ -1,7 +1,5 @@
 """Checks and builds the URL, headers and body of an attempt's request, without an HTTP client."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """The environment that commands inherit from the worker."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Serves a changing set of queues, each with its own concurrency limit."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Mapping, Sequence

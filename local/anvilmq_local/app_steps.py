@@ -1,7 +1,5 @@
 """Reports the attempts of the user's own handlers as the runner reports those of pods."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Stores the manifests' definitions in a broker and starts their runs, in place of the operator."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 

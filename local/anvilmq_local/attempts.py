@@ -1,7 +1,5 @@
 """An attempt of a local step, and the hooks through which its progress is reported."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from typing import Any, NamedTuple
 

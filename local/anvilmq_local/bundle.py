@@ -1,7 +1,5 @@
 """Reads the resources for a local run from manifests, and checks each as the API server would."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

@@ -7,8 +7,6 @@ rename. Neither a link in the archive nor one that is already there can redirect
 A file that the user has changed since it last matched the workspace is never replaced.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import itertools

@@ -3,8 +3,6 @@
 A comparison with that state shows whether the user, a step or both have changed a file since.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

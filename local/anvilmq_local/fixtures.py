@@ -1,7 +1,5 @@
 """Lists the files of a directory that the user wants in a run's workspace."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

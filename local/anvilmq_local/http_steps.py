@@ -1,7 +1,5 @@
 """Gives an HTTP handler the URL and the headers from its Secrets."""
 
-from __future__ import annotations
-
 import contextlib
 
 from anvilmq.context import Job

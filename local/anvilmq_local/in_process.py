@@ -1,7 +1,5 @@
 """A temporary broker and a worker that run in the current process, in real time."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path

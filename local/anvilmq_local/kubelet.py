@@ -1,7 +1,5 @@
 """Works out the variables, the command and the files of a container, as the kubelet does."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Decides before a run which items of a loop a pattern, such as `load.1*`, will match."""
 
-from __future__ import annotations
-
 import enum
 import fnmatch
 import re

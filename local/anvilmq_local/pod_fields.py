@@ -1,7 +1,5 @@
 """Classifies the fields of a pod for a local run. A field that is not listed here is refused."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 

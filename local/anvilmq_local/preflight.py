@@ -1,7 +1,5 @@
 """Finds what would keep a pod or a request from running locally, before anything starts."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 

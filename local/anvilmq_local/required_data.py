@@ -1,7 +1,5 @@
 """Lists the Secrets, ConfigMaps and keys that a step needs, and drafts the missing ones."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Divides the jobs of the manifests between the local runner and the user's app."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Runs the jobs of pod and HTTP handlers in a container engine or as real requests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Keeps a local run away from the broker that the environment names."""
 
-from __future__ import annotations
-
 import os
 
 

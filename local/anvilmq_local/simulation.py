@@ -1,7 +1,5 @@
 """Runs an attempt with a stub in place of its pod, its request or its handler."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The names by which a stub can select a job. The checks before a run and the runner share them."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import NamedTuple

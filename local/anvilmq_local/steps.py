@@ -1,7 +1,5 @@
 """Lists the jobs that a run can contain, and finds the handler of each in the manifests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Makes a local pod wait for the terminating pods that it follows, by the rule of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Mapping
 from typing import Any, NamedTuple

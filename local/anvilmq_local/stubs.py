@@ -1,7 +1,5 @@
 """Stubs, which replace the pods, requests and handlers of steps."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any

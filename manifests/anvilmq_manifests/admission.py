@@ -6,8 +6,6 @@ environment only warns about rejections. `lint` warns about both, because a file
 without Kubernetes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

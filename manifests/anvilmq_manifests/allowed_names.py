@@ -1,7 +1,5 @@
 """Checks the names that a run chooses for a pod against a template's `allowedNames` lists."""
 
-from __future__ import annotations
-
 import fnmatch
 import glob
 import re

@@ -5,8 +5,6 @@ keys and the CLI keeps the order in the file. Changing either would make an unch
 look modified.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from datetime import datetime

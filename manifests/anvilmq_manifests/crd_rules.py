@@ -1,7 +1,5 @@
 """The CRDs' rules across fields that the conversion to protobuf does not enforce."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Converts the spec of a custom resource to the definition that the broker stores."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Each function takes the names that every scheduler runs after, by the scheduler's own name.
 """
 
-from __future__ import annotations
-
 import graphlib
 from collections.abc import Collection, Mapping
 

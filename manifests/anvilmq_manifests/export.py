@@ -1,7 +1,5 @@
 """Converts a stored template back to the manifest that a user would write."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

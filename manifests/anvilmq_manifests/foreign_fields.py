@@ -1,7 +1,5 @@
 """Knows our field for a field of a CronJob, Argo Workflows, Tekton or GitHub Actions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

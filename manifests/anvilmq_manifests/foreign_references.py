@@ -4,8 +4,6 @@ The patterns follow each project's list of variables closely, because scripts al
 syntax of shells, Go templates, Jinja and Helm.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

@@ -4,8 +4,6 @@ Such a job has no queue or name of its own. Both are derived from the resource's
 operator runs the handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Parses YAML or JSON files that hold one document, several documents, or lists of them."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

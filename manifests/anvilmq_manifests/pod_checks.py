@@ -1,7 +1,5 @@
 """Finds the mistakes in a pod template for which the API server would reject its Job."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Merges the pod of a step over the `podDefaults` of its FlowTemplate."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

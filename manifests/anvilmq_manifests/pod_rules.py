@@ -4,8 +4,6 @@ The tables use the names of the types in schemas.json. A value with a `$(...)` r
 known before the run, so it passes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final

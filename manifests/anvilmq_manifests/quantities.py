@@ -4,8 +4,6 @@ The `kubernetes` package has a parser too, but the SDK does not depend on that p
 importing it would add about 15 MiB to the memory of each runner.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import Decimal

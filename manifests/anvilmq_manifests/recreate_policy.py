@@ -1,7 +1,5 @@
 """The annotation that says whether a recreated FlowRun runs again, and its checks."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The API group and kinds of the custom resources, and the parsing of their specs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

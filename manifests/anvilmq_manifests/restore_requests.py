@@ -2,8 +2,6 @@
 progress.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Annotated, Final
 

@@ -1,7 +1,5 @@
 """Checks manifests against the schemas of the CRDs and of a pod, as the API server would."""
 
-from __future__ import annotations
-
 import difflib
 import functools
 import json

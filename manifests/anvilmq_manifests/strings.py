@@ -1,7 +1,5 @@
 """Lists the strings in a manifest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

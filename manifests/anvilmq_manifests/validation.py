@@ -5,8 +5,6 @@ protobuf JSON that a `get` command prints. Every function here raises ManifestEr
 input.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping
 from functools import cache

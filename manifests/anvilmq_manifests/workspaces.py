@@ -1,7 +1,5 @@
 """Finds the problems of a workspace that only show when several FlowTemplates are compared."""
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterator, Mapping

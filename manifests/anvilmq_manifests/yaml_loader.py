@@ -4,8 +4,6 @@ Two differences are deliberate. The single letters y and n stay strings, so that
 keeps its keys, and a decimal integer beyond 64 bits is not rounded.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Sends the notices of one broker without Kubernetes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path

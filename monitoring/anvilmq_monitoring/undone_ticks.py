@@ -1,7 +1,5 @@
 """Describes a scheduler's recent ticks that ended without being done."""
 
-from __future__ import annotations
-
 from anvilmq_proto.v1.scheduler_service_pb2 import CONCURRENCY_POLICY_REPLACE, Scheduler
 
 

@@ -4,8 +4,6 @@ Each has its own CA, which stays the same across renewals. Clients therefore nee
 replicas with the old and new certificates trust each other while the kubelet updates their files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple

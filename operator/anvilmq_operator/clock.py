@@ -1,7 +1,5 @@
 """An injectable clock, so that tests can control time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Protocol

@@ -4,8 +4,6 @@ A message puts each command in backticks, and omits the namespace. Statuses, Eve
 pass through this module, which adds it. The broker's messages follow the same convention.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

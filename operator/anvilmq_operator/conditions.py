@@ -1,7 +1,5 @@
 """Helpers for reading and building status conditions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final

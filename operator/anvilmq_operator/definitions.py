@@ -1,7 +1,5 @@
 """Builds broker requests from custom resources. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

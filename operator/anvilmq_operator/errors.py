@@ -1,7 +1,5 @@
 """Operator exceptions. Failed broker calls raise the exceptions in `anvilmq.errors` instead."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

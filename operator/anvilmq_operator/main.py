@@ -4,8 +4,6 @@ Signal handlers are installed before the slow imports. In a container this is PI
 unhandled signals.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 

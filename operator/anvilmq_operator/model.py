@@ -1,7 +1,5 @@
 """Immutable models of the custom resources. Fields that the operator does not use are ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Annotated, Any, Final, Literal

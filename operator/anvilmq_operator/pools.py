@@ -1,7 +1,5 @@
 """Immutable models of a WorkerPool, and the settings that the operator passes to its runners."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 from collections.abc import Collection

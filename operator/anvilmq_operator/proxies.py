@@ -1,7 +1,5 @@
 """Decides which hosts bypass the HTTP proxy of backups and notices."""
 
-from __future__ import annotations
-
 from typing import Final
 
 DIRECT: Final = ("localhost", "127.0.0.1", "::1", ".svc", ".cluster.local")

@@ -1,7 +1,5 @@
 """Condition types and their allowed reasons."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final

@@ -8,8 +8,6 @@ database then commits the restore. Every later step is a rename, so another run 
 after a crash, and a run after that changes nothing.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import json

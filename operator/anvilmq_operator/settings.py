@@ -1,7 +1,5 @@
 """The operator's settings. No other operator module reads the environment."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Operator metrics and logging."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from importlib import metadata

@@ -1,7 +1,5 @@
 """Applies `activeDeadlineSeconds`, which limits all the attempts of a job together."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

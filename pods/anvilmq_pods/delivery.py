@@ -1,7 +1,5 @@
 """Renders the Kubernetes Job for a job that a runner has received."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

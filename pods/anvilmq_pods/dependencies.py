@@ -1,7 +1,5 @@
 """Finds the dependencies of a step that may still have a pod, by asking only the broker."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from functools import partial

@@ -1,7 +1,5 @@
 """Immutable models of the handlers that need no SDK, and of the pool that runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Finds the loops and graphs that enclose a step."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Awaitable, Callable, Hashable, Sequence

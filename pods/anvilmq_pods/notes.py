@@ -1,7 +1,5 @@
 """Records an attempt's progress, warnings and blocking reason in the broker."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Renders the small parts that several kinds of pods use."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any

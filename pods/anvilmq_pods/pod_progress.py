@@ -1,7 +1,5 @@
 """Finds the pod that ran a job. A WorkerPool's runner records it in the job's progress."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

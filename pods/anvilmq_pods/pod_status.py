@@ -1,7 +1,5 @@
 """Interprets the status of a pod and its containers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

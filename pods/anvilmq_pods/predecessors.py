@@ -5,8 +5,6 @@ A pod can keep running after its attempt has ended in the broker. A related pod 
 it has stopped.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Converts the termination message or the last line of a pod to a result."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Mounts a workspace: a PersistentVolumeClaim that the pods of a flow or a nested run share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ These records outlive the step's own job. The broker reads them to refuse a retr
 the workspace's files.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Decides which node of a flow a step's workspace belongs to, and which template configures it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The `Anvil` application object."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Approvals, which are the steps of a graph that wait for a decision."""
 
-from __future__ import annotations
-
 import contextlib
 from datetime import UTC, datetime
 from typing import Any

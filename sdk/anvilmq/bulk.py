@@ -1,7 +1,5 @@
 """Splits a bulk add into batches and collects the results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The methods of a queue that retry, redrive, promote, cancel or delete many jobs."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from typing import TypedDict, Unpack

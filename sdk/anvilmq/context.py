@@ -1,7 +1,5 @@
 """The `Job` object that handlers receive."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from datetime import UTC, date, datetime

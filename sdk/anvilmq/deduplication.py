@@ -3,8 +3,6 @@
 An ID is a string of 1 to 255 bytes, and is scoped to the queue.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Literal
 

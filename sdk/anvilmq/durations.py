@@ -3,8 +3,6 @@
 Numbers are rejected because they have no unit.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from anvilmq_common.durations import LONGEST_MS, parse_text_ms

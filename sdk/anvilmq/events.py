@@ -1,7 +1,5 @@
 """Events that report changes to jobs, queues, groups and schedulers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Inspect, pause and limit the ordered groups of a queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any, Final, TypedDict, Unpack

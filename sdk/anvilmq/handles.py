@@ -1,7 +1,5 @@
 """Handles for inspecting, awaiting, cancelling and retrying jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Typed details of stored jobs, and the conditions that select them."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Copies records from the `logging` module to the log of the running job."""
 
-from __future__ import annotations
-
 import logging
 
 from anvilmq._producer.running_job import RUNNING_JOB

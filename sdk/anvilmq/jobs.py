@@ -1,7 +1,5 @@
 """Job definitions. A `JobRef` can add jobs, and a `JobDef` also has the handler that runs them."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """Middleware, which wraps the calls that add jobs and the attempts that run them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager

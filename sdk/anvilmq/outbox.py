@@ -12,8 +12,6 @@ A row's `retry_at_ms` is 0 until it is postponed. New rows and postponed rows ar
 separately, so rejected rows never delay healthy ones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging

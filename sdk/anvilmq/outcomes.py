@@ -1,7 +1,5 @@
 """Exceptions that a handler raises to control what happens to its job."""
 
-from __future__ import annotations
-
 from anvilmq import durations
 from anvilmq.durations import Duration
 

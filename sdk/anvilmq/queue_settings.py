@@ -1,7 +1,5 @@
 """Keyword options for configuring a queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, Final, Literal, TypedDict, cast

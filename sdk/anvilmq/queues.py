@@ -1,7 +1,5 @@
 """Inspect, configure and pause queues."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any, Unpack
 

@@ -1,7 +1,5 @@
 """Rate limits, given as a `RateLimit` or as a string such as "10/s" or "500/15m"."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

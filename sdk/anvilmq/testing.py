@@ -11,8 +11,6 @@
 call a handler without a broker, use `Job.stub`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Runs a real broker in subprocesses for tests."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Certificates for TLS tests."""
 
-from __future__ import annotations
-
 import datetime as dt
 import ipaddress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Helpers for building graphs as the API would receive them, and for running them on a store."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ A test records adds and their responses, handler starts and ends, parent-child r
 the final state of each job. `History.violations` then lists every broken guarantee.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

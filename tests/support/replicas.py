@@ -1,7 +1,5 @@
 """Runs several replicas of one broker on a PostgreSQL schema."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """An engine that uses a real Unix socket, but runs on the test's event loop with a manual clock."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

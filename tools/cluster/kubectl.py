@@ -1,7 +1,5 @@
 """A kubectl wrapper for the test cluster."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import subprocess

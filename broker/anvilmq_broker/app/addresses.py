@@ -1,7 +1,5 @@
 """Reserves the gRPC port that the gateways share."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

@@ -1,7 +1,5 @@
 """The supervisor's handle on an engine or gateway process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -4,8 +4,6 @@ Messages are lines of JSON on a socket pair that the child inherits. The supervi
 first. If the socket closes, the supervisor has exited and the child must stop immediately.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from typing import Final

@@ -4,8 +4,6 @@ Queries use the control channel. A connection to the engine's socket would count
 leases would keep expiring while no real gateway was available to renew them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Derives the probe responses and metrics from the state of the broker's processes."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.metadata
 from collections import Counter

@@ -3,8 +3,6 @@
 Requests are serialized and pass through the same gateway code as gRPC requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

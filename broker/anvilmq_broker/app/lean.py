@@ -1,7 +1,5 @@
 """Keeps unneeded libraries from slowing down the broker's startup."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, cast
 

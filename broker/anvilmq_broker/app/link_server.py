@@ -5,8 +5,6 @@ This runs in the supervisor so that encryption takes no CPU time from the engine
 broker's throughput.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable

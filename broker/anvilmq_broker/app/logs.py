@@ -1,7 +1,5 @@
 """Configures structured logging to stderr for all broker processes."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

@@ -1,7 +1,5 @@
 """The `anvilmq-broker` command. It installs signal handlers before importing anything else."""
 
-from __future__ import annotations
-
 import signal
 import sys
 

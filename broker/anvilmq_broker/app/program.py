@@ -1,7 +1,5 @@
 """Reads the settings, runs the supervisor, and reports why the broker exited."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Chooses the default number and size of the gateways from the broker's CPU and memory limits."""
 
-from __future__ import annotations
-
 import math
 import os
 import sys

@@ -4,8 +4,6 @@ A running supervisor holds a lock in its directory. If it is killed, the next su
 directory unlocked and removes it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@ Unknown variables that start with ANVILMQ_ are rejected, so that a typo cannot s
 default.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import ipaddress

@@ -10,8 +10,6 @@ The broker exits with code 1 if the database keeps rejecting its password, which
 rotated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Lists and checks the backups in a running broker's location, without changing them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Creates backups and deletes the oldest scheduled ones."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from collections.abc import Callable

@@ -2,8 +2,6 @@
 
 # ruff: noqa: S608 - the names come from the schema
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise

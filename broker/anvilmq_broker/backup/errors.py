@@ -1,7 +1,5 @@
 """The error that backup operations raise."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import contextmanager

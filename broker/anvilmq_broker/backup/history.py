@@ -1,7 +1,5 @@
 """The record of the last successful backup, which is kept in the data directory."""
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 from typing import Final

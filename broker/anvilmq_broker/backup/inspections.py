@@ -3,8 +3,6 @@
 They never open the live database, so they neither wait for a backup nor delay one.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ behind.
 A file without a manifest cannot simply be deleted, because another broker may still be storing it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ newest backup of a location that has received others meanwhile, and would be res
 A broker without a schedule lists its bucket once, and only logs a failure.
 """
 
-from __future__ import annotations
-
 from anvilmq_broker.backup.timing import RETRY_MS
 from anvilmq_broker.clock import Clock
 

@@ -6,8 +6,6 @@ knows about the jobs whose own row is lost.
 
 # ruff: noqa: S608 - the names come from the schema
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

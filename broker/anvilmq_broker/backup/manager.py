@@ -1,7 +1,5 @@
 """Decides when backups and compactions run, and records their results. One task runs at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -2,8 +2,6 @@
 NAME.json.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Final, Literal, NamedTuple

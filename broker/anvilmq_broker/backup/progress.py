@@ -1,7 +1,5 @@
 """Progress reports from long operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Restores a backup into an unused data directory (rule 8.2)."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

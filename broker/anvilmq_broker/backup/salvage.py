@@ -5,8 +5,6 @@ A job is left out if any row that affects its outcome is unreadable, and so is t
 
 # ruff: noqa: S608 - the names come from the schema
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Copies and checks database files through read-only connections."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

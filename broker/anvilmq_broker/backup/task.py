@@ -5,8 +5,6 @@ The child receives its request as a JSON argument, and writes progress reports a
 stdout as JSON lines.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

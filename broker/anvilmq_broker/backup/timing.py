@@ -1,7 +1,5 @@
 """Tracks when the last backup was made and when the next is due, even if the wall clock jumps."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.clock import MAX_STANDSTILL_MS, Clock

@@ -1,7 +1,5 @@
 """Checks a backup, or the data directory of a stopped broker."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import closing
 from pathlib import Path

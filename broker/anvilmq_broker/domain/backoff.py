@@ -1,7 +1,5 @@
 """Calculate the delay before a failed job is retried (rule 1.6)."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

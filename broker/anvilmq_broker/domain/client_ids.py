@@ -9,8 +9,6 @@ IDs stored without authentication, or by a release that did not scope them, have
 fall back to that form, so a request that is retried across an upgrade is not executed twice.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

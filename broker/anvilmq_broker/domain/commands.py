@@ -2,8 +2,6 @@
 `messages`.
 """
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import (
     adding,

@@ -1,7 +1,5 @@
 """Refuses a command that would do more than a person has confirmed (rule 6.18)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from anvilmq_broker.domain.errors import Rejection

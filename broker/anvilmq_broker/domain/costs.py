@@ -1,7 +1,5 @@
 """Classifies commands by how long they can occupy the engine."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.messages.adding import AddJobs

@@ -4,8 +4,6 @@ An invalid command or batch item produces a `Rejection` value instead of an exce
 rest of the batch can proceed. Exceptions are reserved for failures of the broker itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

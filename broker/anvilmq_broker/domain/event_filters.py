@@ -1,7 +1,5 @@
 """Matches events against a watcher's filter."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.events import EventSeries
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.events import EventFilter

@@ -1,7 +1,5 @@
 """The durable event log. Each event is written in the transaction of its change (rule 1.13)."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

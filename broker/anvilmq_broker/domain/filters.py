@@ -1,7 +1,5 @@
 """Predicates that apply the filters of list queries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, Protocol
 

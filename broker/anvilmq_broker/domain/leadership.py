@@ -4,8 +4,6 @@ Candidate and Leader are stored as JSON and read by other releases, so a new fie
 default.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

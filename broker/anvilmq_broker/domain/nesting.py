@@ -6,8 +6,6 @@ Callers therefore check new input here, and also handle RecursionError. Stored v
 checked again, so that anything an earlier release stored keeps running.
 """
 
-from __future__ import annotations
-
 from itertools import accumulate
 from typing import Final
 

@@ -4,8 +4,6 @@ Only the owning resource can change such a definition. A resource that is recrea
 kind, namespace and name takes over, even though its uid is new.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import rejections

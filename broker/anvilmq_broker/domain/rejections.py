@@ -1,7 +1,5 @@
 """Constructors for the store's rejections, so that each error is worded in one place."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

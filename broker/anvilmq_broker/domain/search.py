@@ -3,8 +3,6 @@
 The store supplies the searched fields, which `SEARCHED_COLUMNS` in `columns.sql` lists.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Job states, their transitions (rule 1.1), and related enums. The values match the gRPC API."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -1,7 +1,5 @@
 """A heap of keyed deadlines, for attempt timeouts, job expiry, delayed releases and long polls."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Hashable
 from typing import Final

@@ -3,8 +3,6 @@
 It uses the same loop and message encoding as the engine process, but no socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Final, Protocol

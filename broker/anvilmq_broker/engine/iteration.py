@@ -1,7 +1,5 @@
 """The commands, effects and responses collected during one iteration of the engine loop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Each iteration reads the pending commands, applies them in one transaction, comm
 the responses. DESIGN.md describes the invariants and the failure handling.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import chain

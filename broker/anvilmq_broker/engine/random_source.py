@@ -1,7 +1,5 @@
 """Generates lease tokens and retry jitter."""
 
-from __future__ import annotations
-
 import os
 import random
 from base64 import urlsafe_b64encode

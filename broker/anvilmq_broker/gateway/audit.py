@@ -1,7 +1,5 @@
 """Logs who changed a definition, a queue or the broker, or managed existing jobs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

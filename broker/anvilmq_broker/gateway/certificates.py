@@ -1,7 +1,5 @@
 """Reports the expiry of the certificates that a gateway uses, in its metrics and its log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """State that RPC handlers receive: the engine connection, limits, the clock and the caller."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from importlib import metadata

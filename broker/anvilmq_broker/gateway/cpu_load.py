@@ -1,7 +1,5 @@
 """Measures how much of one core a gateway uses, which shows whether more gateways are needed."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

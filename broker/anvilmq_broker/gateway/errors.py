@@ -2,8 +2,6 @@
 they apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

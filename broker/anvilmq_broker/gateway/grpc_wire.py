@@ -1,7 +1,5 @@
 """Reads and writes the messages of one gRPC call, within the gateway's memory limits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

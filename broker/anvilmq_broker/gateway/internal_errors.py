@@ -3,8 +3,6 @@
 Such a broker does no work, although it passes its probes and answers other calls.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Limits on client requests. GetServerInfo reports the main ones."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The gateway process. It serves gRPC, connects to the engine, and reports to the supervisor."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

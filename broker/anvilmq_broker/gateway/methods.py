@@ -1,7 +1,5 @@
 """The table of RPCs, derived from the protobuf descriptors."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ Every function raises Rejected for an invalid definition. Templates need none of
 optional dependencies.
 """
 
-from __future__ import annotations
-
 import copy
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Signed page tokens. Each holds a keyset position, and is valid only for its RPC and filter."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

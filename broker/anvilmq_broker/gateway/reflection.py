@@ -1,7 +1,5 @@
 """gRPC server reflection, which lets tools such as grpcurl call the broker without .proto files."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ This module works on bytes and does not import grpc, so the gRPC server and the 
 share it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The gRPC server, including health checks, keepalive settings and graceful shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, NoReturn

@@ -1,7 +1,5 @@
 """Translates rejections into google.rpc.Status for calls, and into ItemError for batch items."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The gateway's Prometheus metrics."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.gateway.status import NAMES

@@ -4,8 +4,6 @@ A validator takes a value and the path of its field. It returns the value, or ra
 that path.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache

@@ -4,8 +4,6 @@ Calls are multiplexed over one connection. All calls from one event loop iterati
 single write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

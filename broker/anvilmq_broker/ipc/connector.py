@@ -1,7 +1,5 @@
 """Connects a gateway to the active engine, which may run on another replica."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -5,8 +5,6 @@ Below the limit, every request is admitted. Above it, a request is admitted only
 nothing in flight or stays within an equal share of the limit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_OVERSHOOT: Final = 4

@@ -5,8 +5,6 @@ tag identifies its type. A response carries the call number of its request. Call
 one-way message, such as a notice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import functools

@@ -5,8 +5,6 @@ version to the supervisor, which keeps it in memory and passes it to the gateway
 later.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import tempfile

@@ -4,8 +4,6 @@ After the handshake, the client sends one line that selects a service. The certi
 checked for each connection, so renewing them needs no restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

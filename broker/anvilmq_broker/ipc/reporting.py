@@ -1,7 +1,5 @@
 """How the engine and the gateways report to the supervisor. See app/control.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 

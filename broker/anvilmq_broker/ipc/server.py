@@ -7,8 +7,6 @@ clients in the same process.
 A peer is one gateway connection, and a hub is the set of all peers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

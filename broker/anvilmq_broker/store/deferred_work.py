@@ -3,8 +3,6 @@
 Tasks are stored, so their tags and field names are part of the data format.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace

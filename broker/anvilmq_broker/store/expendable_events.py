@@ -5,8 +5,6 @@ spared. That must not let them fill the volume themselves. Recent events therefo
 are large, as they are with long errors or with the results of removed jobs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -10,8 +10,6 @@ The sizes are not stored. After a restart, a queue is measured again from its ol
 only delay a deletion.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

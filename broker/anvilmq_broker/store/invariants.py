@@ -4,8 +4,6 @@ A structural violation prevents startup. The other checks scan whole tables, so 
 Lost data also prevents a backup, whereas a wrong derived value prevents nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

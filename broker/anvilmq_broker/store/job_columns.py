@@ -2,8 +2,6 @@
 derived from them.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The in-memory store, for tests and local development."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from anvilmq_broker.domain.errors import StoreError

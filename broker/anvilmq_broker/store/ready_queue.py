@@ -6,8 +6,6 @@ of a level before it moves to wider ones, so its cost does not depend on the num
 use. Blocks and regions omit the priorities below 128.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Final, NamedTuple

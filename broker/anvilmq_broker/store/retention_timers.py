@@ -4,8 +4,6 @@ The timers let a pruning pass skip queues that have nothing to delete. A timer m
 costs one lookup, but it never fires late.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from anvilmq_broker.domain.queues import retention

@@ -1,7 +1,5 @@
 """Numeric encodings that are part of the stored format."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS

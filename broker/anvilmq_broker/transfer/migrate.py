@@ -1,7 +1,5 @@
 """Opens and locks both stores for a migration, and explains its failures."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

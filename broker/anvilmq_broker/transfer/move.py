@@ -2,8 +2,6 @@
 time.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Prepares a PostgreSQL schema that was restored from a backup (rule 8.2)."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from anvilmq_broker.domain.errors import StartupError, StoreError

@@ -1,7 +1,5 @@
 """The checks of backups and restores that `anvilmq doctor` runs."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import AsyncIterator
 from typing import Final

@@ -1,7 +1,5 @@
 """The `anvilmq dashboard` command."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

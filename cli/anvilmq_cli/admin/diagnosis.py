@@ -1,7 +1,5 @@
 """The checks that `anvilmq doctor` runs. They only read from the broker."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """The `anvilmq doctor` command."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Annotated, Final
 

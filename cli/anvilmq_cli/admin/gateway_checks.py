@@ -1,7 +1,5 @@
 """The checks of `anvilmq doctor` on certificates, and on the gateway that responded."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the secrets of `anvilmq monitor`, which other users could see on a command line."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

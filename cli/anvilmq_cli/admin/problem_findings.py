@@ -1,7 +1,5 @@
 """Shows a broker's list of problems as findings of `anvilmq doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

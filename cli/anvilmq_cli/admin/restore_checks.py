@@ -1,7 +1,5 @@
 """Shows what ending a restore's hold will do, and which definitions wait for their resources."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Final

@@ -1,7 +1,5 @@
 """The steps that `anvilmq admin resume` takes before it ends a hold."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq import errors

@@ -2,8 +2,6 @@
 9.14).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 

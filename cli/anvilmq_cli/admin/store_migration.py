@@ -1,7 +1,5 @@
 """Moves a stopped broker's data between stores. Importing this requires the `postgres` extra."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Counts the ticks between a backup and its restore whose outcomes are still unknown."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The `anvilmq version` command."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from anvilmq.rpc import proto_values

@@ -1,7 +1,5 @@
 """Finds the flow that `anvilmq dev` has started for a FlowRun."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

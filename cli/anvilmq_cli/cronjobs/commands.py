@@ -1,7 +1,5 @@
 """The `anvilmq import` commands."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Final
 

@@ -2,8 +2,6 @@
 pool's handler.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -2,8 +2,6 @@
 plugin.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path, PurePath

@@ -1,7 +1,5 @@
 """Table columns and detail fields for approvals."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from anvilmq.rpc import proto_values

@@ -1,7 +1,5 @@
 """Draws a flow in running order, with one line per step and a timeline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The `anvilmq flow` commands that show, approve and reject steps."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Table columns and detail fields for flows and templates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from anvilmq.management import job_reasons, run_times

@@ -1,7 +1,5 @@
 """Accepts a job ID in the forms in which Kubernetes shows it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Final

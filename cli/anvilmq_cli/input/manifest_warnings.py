@@ -1,7 +1,5 @@
 """Collects the warnings that `lint` gives for a manifest or a bare spec."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

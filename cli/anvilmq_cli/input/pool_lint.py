@@ -1,7 +1,5 @@
 """Checks the WorkerPools that either `lint` command finds among its documents."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq_cli.input.documents import ParsedDocument

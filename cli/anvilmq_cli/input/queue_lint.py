@@ -4,8 +4,6 @@ Kustomize renames a Queue, but not the queue that a pool or a job names. A Queue
 uses is not a mistake in itself, because an application may use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

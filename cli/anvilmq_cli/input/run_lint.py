@@ -1,7 +1,5 @@
 """Checks the recreate policy of the FlowRuns that either `lint` command finds."""
 
-from __future__ import annotations
-
 from anvilmq_cli.input.documents import ParsedDocument
 from anvilmq_cli.output.lint_report import LintResult
 from anvilmq_manifests import recreate_policy

@@ -1,7 +1,5 @@
 """Checks and renders flow templates with the broker's own code, but without a running broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

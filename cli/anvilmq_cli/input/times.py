@@ -1,7 +1,5 @@
 """Parses durations and timestamps in option values."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The `anvilmq add` command."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Annotated, Unpack
 

@@ -1,7 +1,5 @@
 """The `anvilmq dedup` commands."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from anvilmq.rpc import proto_values

@@ -1,7 +1,5 @@
 """The `anvilmq job edit` command."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Annotated, TypedDict, Unpack
 

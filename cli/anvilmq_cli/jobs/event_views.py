@@ -1,7 +1,5 @@
 """Prints a stream of events, as one line or document per event."""
 
-from __future__ import annotations
-
 from anvilmq.rpc import proto_values
 from anvilmq_cli.output.job_views import payload_text
 from anvilmq_cli.output.printer import Format, Printer

@@ -1,7 +1,5 @@
 """The options that select jobs, and their conversion to a JobFilter."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, TypedDict
 
 from anvilmq_cli import pb

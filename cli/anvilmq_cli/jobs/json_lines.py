@@ -1,7 +1,5 @@
 """Reads the input of `load` twice: once to count and hash it, and once to send it."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

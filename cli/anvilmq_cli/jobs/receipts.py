@@ -1,7 +1,5 @@
 """The `anvilmq receipt` commands. A receipt records which job holds an idempotency key."""
 
-from __future__ import annotations
-
 from typing import Annotated, Unpack
 
 from anvilmq.rpc import proto_values

@@ -1,7 +1,5 @@
 """The `anvilmq job signal` and `anvilmq job send` commands."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Annotated
 

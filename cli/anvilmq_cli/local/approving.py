@@ -1,7 +1,5 @@
 """Decides the approvals of a local run, from the options or by asking."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Collection, Sequence

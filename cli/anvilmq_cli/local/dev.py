@@ -1,7 +1,5 @@
 """The `anvilmq dev` command."""
 
-from __future__ import annotations
-
 import importlib
 from typing import Annotated, Unpack
 

@@ -1,7 +1,5 @@
 """Compares the manifests with those that a saved run started from."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The options with which `anvilmq try` and `anvilmq dev` replace the parts of a cluster."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypedDict
 
 from anvilmq_cli.input.options import option

@@ -1,7 +1,5 @@
 """Waits for the run of `anvilmq try`, and cancels it after Ctrl-C or an unexpected error."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

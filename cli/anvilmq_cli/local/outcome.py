@@ -1,7 +1,5 @@
 """Prints how a run of `anvilmq try` has ended: a table of its steps, and its result or failure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -2,8 +2,6 @@
 starts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import re

@@ -1,7 +1,5 @@
 """Prints what the steps of a local run do."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import traceback

@@ -1,7 +1,5 @@
 """Resets the failed steps of a saved run, and checks the completed steps that it keeps."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 

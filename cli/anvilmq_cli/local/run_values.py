@@ -4,8 +4,6 @@ The broker resolves a pod's references when the run starts, so it has none for t
 the run's inputs, which never change.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -5,8 +5,6 @@ directory while it uses the run. The volumes of a discarded run can be removed o
 that has its container engine, so a marker with the engine's identity stays until then.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Chooses the resource that `anvilmq try` runs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_cli.exits import UsageError

@@ -1,7 +1,5 @@
 """Starts the run of `anvilmq try` from its resource and its parameters."""
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Shows which steps the stubs replace, and warns about stubs that may not do what was meant."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from typing import Final

@@ -1,7 +1,5 @@
 """The `anvilmq try` command."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 from typing import Annotated, Unpack

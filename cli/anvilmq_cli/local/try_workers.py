@@ -1,7 +1,5 @@
 """Checks that every step of `anvilmq try` has a worker, and runs those workers."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Fits the messages of a local run to the terminal's width."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import textwrap

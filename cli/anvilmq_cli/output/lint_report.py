@@ -1,7 +1,5 @@
 """Prints the results of the `lint` commands, and chooses their exit code."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

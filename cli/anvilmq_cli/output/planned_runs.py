@@ -1,7 +1,5 @@
 """Shows the runs of graphs that a retry by filter would repair."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Wraps the standard streams. Results go to stdout, and all other messages go to stderr."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

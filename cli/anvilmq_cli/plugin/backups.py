@@ -1,7 +1,5 @@
 """Lists the backups that `kubectl anvilmq restore` can restore."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable
 from datetime import datetime

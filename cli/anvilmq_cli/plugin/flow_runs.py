@@ -1,7 +1,5 @@
 """Finds the flow that a FlowRun has started."""
 
-from __future__ import annotations
-
 from anvilmq_cli import exits
 from anvilmq_cli.plugin.kubectl import Kubectl, find_condition
 

@@ -5,8 +5,6 @@ local port or kubectl's error. It stops when its standard input becomes readable
 tunnel ends even if the plugin is killed.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The plugin's entry point, which adds kubectl's cluster options to every CLI command."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from contextlib import ExitStack

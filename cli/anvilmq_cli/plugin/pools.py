@@ -1,7 +1,5 @@
 """Summarizes the WorkerPools in a namespace."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq_cli.context import PoolReport

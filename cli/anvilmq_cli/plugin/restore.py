@@ -1,7 +1,5 @@
 """The `kubectl anvilmq restore` command. It makes a request, which the operator executes."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from datetime import UTC, datetime

@@ -2,8 +2,6 @@
 broker is down.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Table columns and details for groups."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq import rate_limits

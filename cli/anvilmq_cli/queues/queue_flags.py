@@ -1,7 +1,5 @@
 """Builds queue settings from command-line options."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Annotated, TypedDict

@@ -1,7 +1,5 @@
 """Table columns and detail fields for queues."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq import queue_settings, rate_limits

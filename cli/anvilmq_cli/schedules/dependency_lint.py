@@ -1,7 +1,5 @@
 """Checks the `after` of the schedules that `lint` finds against each other."""
 
-from __future__ import annotations
-
 import difflib
 from collections import defaultdict
 

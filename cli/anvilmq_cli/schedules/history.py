@@ -1,7 +1,5 @@
 """The `anvilmq schedule history`, `repair`, `mark-done` and `backfill` commands."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypedDict, Unpack
 
 from anvilmq_cli import exits, pb

@@ -1,7 +1,5 @@
 """Reads the options and the answer of `schedule run`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Table columns and detail fields for schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq.management import job_reasons, repairing

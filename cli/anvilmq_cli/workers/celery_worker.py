@@ -1,7 +1,5 @@
 """The `anvilmq worker celery` command."""
 
-from __future__ import annotations
-
 import logging
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The `anvilmq worker` commands."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from typing import Annotated, Literal, Unpack

@@ -1,7 +1,5 @@
 """The `anvilmq outbox` commands."""
 
-from __future__ import annotations
-
 from anvilmq_cli.context import Cli
 from anvilmq_cli.workers.commands import Http, LogFormat, Target
 

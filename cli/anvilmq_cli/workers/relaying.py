@@ -1,7 +1,5 @@
 """Runs an app's outbox relays without a worker."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Watches Python files for `anvilmq dev --reload`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

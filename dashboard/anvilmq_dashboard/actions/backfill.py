@@ -2,8 +2,6 @@
 starts no more runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import Counter

@@ -5,8 +5,6 @@ request processes one page. The browser sends the next request, so it can show p
 the dialog stops the operation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from typing import Any, Final, Protocol

@@ -1,7 +1,5 @@
 """Pauses or resumes the queues or groups that matched a filter when the user was asked."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

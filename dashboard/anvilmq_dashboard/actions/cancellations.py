@@ -1,7 +1,5 @@
 """Proposes to cancel a flow, or to stop a job or a flow without its clean-up."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Marks a scheduler's ticks as done, after a preview."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

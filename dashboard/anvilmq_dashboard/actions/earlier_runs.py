@@ -1,7 +1,5 @@
 """The run that "Run again" repeats, and the parameters that its scheduler derived from its time."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -2,8 +2,6 @@
 finish a step.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Parses the inputs of forms. Each error names the input by its label."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Proposes an action on one job, for its own page and for a selection."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The form that adds a job to a queue, either from scratch or as an edited copy of another job."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping, Sequence
 from typing import Final

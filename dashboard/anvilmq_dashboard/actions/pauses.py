@@ -1,7 +1,5 @@
 """Pauses and resumes queues, groups and schedulers."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile

@@ -5,8 +5,6 @@ A dialog's button carries the ID of its question as `confirmed`. The action comp
 them. It then sends those facts to the broker, which refuses a request that has changed in between.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass

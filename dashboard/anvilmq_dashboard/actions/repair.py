@@ -1,7 +1,5 @@
 """Plans and starts a scheduler's repair. The broker runs it, so the dashboard keeps no state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import date
 from typing import Final

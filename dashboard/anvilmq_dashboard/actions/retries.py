@@ -2,8 +2,6 @@
 confirms it.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from contextlib import suppress

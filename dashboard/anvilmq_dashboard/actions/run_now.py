@@ -1,7 +1,5 @@
 """Runs a scheduler now. If its latest tick is not done, the user may finish that tick instead."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """Retries the runs that the user has selected in a list, after showing the plan of each."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The form that starts a template."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Container, Sequence

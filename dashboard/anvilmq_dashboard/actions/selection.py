@@ -1,7 +1,5 @@
 """Actions on the jobs that the user has selected in a list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

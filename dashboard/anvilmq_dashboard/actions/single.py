@@ -1,7 +1,5 @@
 """Actions on one item, which the `id` parameter identifies."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads the range of ticks from the forms that repair them or mark them as done."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import date, datetime, time, timedelta
 from typing import Final

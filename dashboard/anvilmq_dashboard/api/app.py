@@ -1,7 +1,5 @@
 """Serves the operations of the HTTP API within its limits, and translates their errors."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """Reads the token, query, key and body of a request. Invalid input always raises Problem."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

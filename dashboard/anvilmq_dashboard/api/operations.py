@@ -1,7 +1,5 @@
 """The operations of the HTTP API. Each is one gRPC call, and `openapi.yaml` describes them."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Says why a job or a run has not finished, using only calls that the produce scope allows."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq import errors

@@ -1,7 +1,5 @@
 """Failed and retrying jobs, grouped by their error, or those of one group by their message."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -4,8 +4,6 @@ These pages call the broker sequentially. The broker's single-threaded engine wo
 concurrent calls in one long batch, which would delay its other work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

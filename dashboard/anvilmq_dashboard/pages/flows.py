@@ -1,7 +1,5 @@
 """The lists of flows and approvals, and the graph of one flow."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The list of a queue's groups, with the job that blocks each one."""
 
-from __future__ import annotations
-
 import asyncio
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """The list of jobs, and the page for one job."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Queries that several pages share. Each makes a bounded number of calls."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

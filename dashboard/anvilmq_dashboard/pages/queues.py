@@ -1,7 +1,5 @@
 """The list of queues, and the page for one queue."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from anvilmq import errors

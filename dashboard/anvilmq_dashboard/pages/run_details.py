@@ -1,7 +1,5 @@
 """Loads the times, result and logs that a flow's page shows beside its steps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple

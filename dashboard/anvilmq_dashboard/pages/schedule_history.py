@@ -1,7 +1,5 @@
 """Loads the history that a scheduler's page shows: its calendar, durations and a list of ticks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from datetime import date, timedelta

@@ -1,7 +1,5 @@
 """The list of connected workers."""
 
-from __future__ import annotations
-
 import asyncio
 
 from starlette.responses import Response

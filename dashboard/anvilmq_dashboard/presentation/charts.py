@@ -1,7 +1,5 @@
 """Combines the metrics of several queues into bar charts."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Every job appears once, either as a card or as a small square. Cards go to the f
 that a failure is easy to find among a thousand jobs.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 

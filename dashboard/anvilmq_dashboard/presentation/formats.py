@@ -1,7 +1,5 @@
 """Formats values for templates. Every string that these functions return is plain text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress

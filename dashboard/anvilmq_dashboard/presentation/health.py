@@ -1,7 +1,5 @@
 """Words the conditions of queues, groups and schedulers as a status with a severity."""
 
-from __future__ import annotations
-
 from typing import Final, Literal, NamedTuple
 
 from anvilmq.management import job_reasons, repairing

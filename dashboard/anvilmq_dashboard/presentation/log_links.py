@@ -1,7 +1,5 @@
 """Builds the link from a job to the cluster's log viewer."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Decides which actions a page offers for a job or a step."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Describes the result of an action, whether it was for one job, a selection or a filter."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq.management.action_pages import ActionResult

@@ -1,7 +1,5 @@
 """Presents the broker's list of problems, with a link and a colour for each entry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Words the broker's remedies with the dashboard's buttons instead of the CLI's options."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

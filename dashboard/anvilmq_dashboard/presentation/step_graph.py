@@ -1,7 +1,5 @@
 """Positions the steps of a graph in columns, from left to right in running order."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import pairwise
 from statistics import fmean

@@ -1,7 +1,5 @@
 """Finds the unsuccessful steps that a retry from one step leaves out, and the steps they block."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import NamedTuple
 

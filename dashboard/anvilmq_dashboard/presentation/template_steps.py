@@ -1,7 +1,5 @@
 """Lists the steps of a template, and arranges those of its runs in a grid."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median_low
 from typing import NamedTuple

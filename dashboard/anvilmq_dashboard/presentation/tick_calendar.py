@@ -1,7 +1,5 @@
 """Arranges a scheduler's daily counts as a calendar."""
 
-from __future__ import annotations
-
 import calendar
 from collections import Counter
 from collections.abc import Iterable

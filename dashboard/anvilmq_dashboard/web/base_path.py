@@ -1,7 +1,5 @@
 """Serves the dashboard under a path prefix. The rest of the code uses paths from the root."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """The authenticated request that every page and action receives."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from functools import partial

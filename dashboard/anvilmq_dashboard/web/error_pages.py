@@ -1,7 +1,5 @@
 """Translates errors into pages."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from starlette.exceptions import HTTPException

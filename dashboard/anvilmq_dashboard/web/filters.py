@@ -2,8 +2,6 @@
 items.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, date, datetime
 from typing import Any, Final

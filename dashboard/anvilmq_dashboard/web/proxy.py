@@ -1,7 +1,5 @@
 """Accepts a broker token, or a user's groups, from an authenticating proxy."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Renders templates. Every value is escaped, and no code marks a string as safe."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import jinja2

@@ -1,7 +1,5 @@
 """Describes the time that a job's run is for, in the zone that gives the run its date."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from anvilmq import errors

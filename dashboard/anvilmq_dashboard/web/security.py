@@ -1,7 +1,5 @@
 """Checks the host and origin of every request, and adds security headers to every response."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Sequence

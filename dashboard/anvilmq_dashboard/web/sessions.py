@@ -1,7 +1,5 @@
 """Keeps each user's broker connection in memory. The browser holds only a random session ID."""
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import time

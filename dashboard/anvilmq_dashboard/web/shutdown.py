@@ -1,7 +1,5 @@
 """Responds with 503 to requests that a server shutdown interrupts, so that clients retry them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

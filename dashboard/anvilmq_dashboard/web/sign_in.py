@@ -1,7 +1,5 @@
 """The sign-in form and the session cookie."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import parse_qsl, urlencode

@@ -1,7 +1,5 @@
 """Names a nested step or item as `flow retry --done` and `flow logs` do."""
 
-from __future__ import annotations
-
 from anvilmq import errors
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api

@@ -1,7 +1,5 @@
 """Reads and writes the files of volumes through a container that is never started."""
 
-from __future__ import annotations
-
 import io
 import stat
 import tarfile

@@ -1,7 +1,5 @@
 """Translates a container of a pod to the configuration that the engine takes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple

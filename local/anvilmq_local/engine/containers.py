@@ -1,7 +1,5 @@
 """Starts, follows and stops single containers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Provides the images of containers according to their pull policies."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import time

@@ -5,8 +5,6 @@ The operating system frees the lock when the process dies, so a free lock proves
 objects are left over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -1,7 +1,5 @@
 """Obtains a socket from the `podman` command, when no engine listens at a default one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

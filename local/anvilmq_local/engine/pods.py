@@ -1,7 +1,5 @@
 """Runs the containers of a pod in order, in place of the kubelet."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The environment variables that locate a container engine and this user's state."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Opens a shell in a new container that has the settings and the files of a failed one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Finds and removes the workspaces that a broker's database has kept beyond one command."""
 
-from __future__ import annotations
-
 import docker
 
 from anvilmq_local.engine.connection import Engine

@@ -1,7 +1,5 @@
 """Prepares the volumes of one pod, and finds the path that each of its mounts binds."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Copies files into the workspace of a whole run, and out of it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import stat

@@ -1,7 +1,5 @@
 """Keeps one volume for the workspace of each run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any, Final

@@ -3,8 +3,6 @@
 `lint`, `try`, `dev`, test environments and the operator all show the result of `warnings`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Warns of conditions that let a step run, or skip it, in other runs than its author expects."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Warns of a container that runs, but ignores some of its arguments, variables or defaults."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Warns of failure handlers and clean-up steps that get skipped, and of the steps after them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from anvilmq_common.bypasses import Links

@@ -1,7 +1,5 @@
 """Warns where `allowedNames.images` seems to limit the tag or digest of an image, but does not."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Warns of text that looks as if it depended on the run, but is taken literally."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

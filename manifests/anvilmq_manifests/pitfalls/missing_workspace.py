@@ -1,7 +1,5 @@
 """Warns of steps that use the workspace's usual directory, although no volume is mounted there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from anvilmq_manifests.workspaces import Outline

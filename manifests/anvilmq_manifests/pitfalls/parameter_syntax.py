@@ -1,7 +1,5 @@
 """Warns of a declared parameter that a pod names in a syntax which is not replaced."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

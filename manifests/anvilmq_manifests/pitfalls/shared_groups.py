@@ -1,7 +1,5 @@
 """Warns of a `groupId` that looks like a lock between templates, but orders only one queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from anvilmq_manifests.workspaces import Outline

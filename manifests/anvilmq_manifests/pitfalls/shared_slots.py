@@ -3,8 +3,6 @@
 That happens if it needs the same concurrency slot that the outer template is holding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Warns of steps that would be skipped while the run continues and succeeds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Warns of a parameter that nothing refers to. A pod does not receive it by itself."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final

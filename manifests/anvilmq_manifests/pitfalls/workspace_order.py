@@ -3,8 +3,6 @@
 Using a result orders two steps, but using a file does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

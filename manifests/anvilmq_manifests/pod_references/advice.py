@@ -1,7 +1,5 @@
 """Explains the references that stay as text, or that can skip a step unexpectedly."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple

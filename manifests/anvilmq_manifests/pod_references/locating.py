@@ -1,7 +1,5 @@
 """Finds the references in a pod template or an HTTP request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple

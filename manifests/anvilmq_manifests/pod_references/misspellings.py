@@ -1,7 +1,5 @@
 """Warns of text that was probably meant as a reference, but starts with an unknown word."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """The reserved object in a step's data, and the header that goes with it."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides which references in a template's pods the broker can resolve."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Kubernetes replaces `$(NAME)` before the interpreter starts, so the value is parsed as code.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 Its text has only names, reasons, IDs, numbers and dates, so a job cannot add a mention or a link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Posts notices. A receiver's URL is a secret, so no error may contain any part of it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC
 from email.utils import parsedate_to_datetime

@@ -5,8 +5,6 @@ them. A report that could not be posted is therefore due again. Only the records
 the sender. Losing the rest delays a report, but repeats none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

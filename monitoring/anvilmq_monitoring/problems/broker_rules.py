@@ -1,7 +1,5 @@
 """The problems of a broker as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Builds the list of a broker's problems."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A problem, and the kinds that it can have. docs/reference/problems.md describes each kind."""
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The problems of a queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from typing import Any, Final
 

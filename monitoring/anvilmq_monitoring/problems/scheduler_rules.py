@@ -1,7 +1,5 @@
 """The problems of a scheduler."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from datetime import UTC, datetime
 from typing import Any, Final

@@ -3,8 +3,6 @@
 That takes five calls, and one more for each further thousand queues, schedulers or approvals.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable

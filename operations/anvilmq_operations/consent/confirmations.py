@@ -6,8 +6,6 @@ fact that has gone therefore needs no new question, and neither does a job that 
 alone.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Final
 

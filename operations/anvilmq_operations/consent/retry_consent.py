@@ -1,7 +1,5 @@
 """Sends a retry or a redrive, and forces it if the user accepts the broker's objection."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Awaitable, Callable
 from typing import Final, cast

@@ -1,7 +1,5 @@
 """Lists and describes a flow's jobs in running order, for the CLI, dashboard and operator."""
 
-from __future__ import annotations
-
 import graphlib
 from collections.abc import Iterator
 from typing import Final, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Describes the runs of templates by their parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import batched
 

@@ -1,7 +1,5 @@
 """Summarizes a schedule's fields for lists, without asking a broker for its description."""
 
-from __future__ import annotations
-
 from anvilmq_proto.v1.scheduler_service_pb2 import Schedule, SchedulerDependency
 
 

@@ -1,7 +1,5 @@
 """Turns a durable job's checkpoints into a timeline of its steps, tries, waits and messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -2,8 +2,6 @@
 watch.
 """
 
-from __future__ import annotations
-
 import json
 import json.scanner
 import sys

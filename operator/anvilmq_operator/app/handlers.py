@@ -4,8 +4,6 @@ We use raw event handlers. For create and update handlers, kopf would write book
 every object, and an event older than that data would invoke the handler again with stale state.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import kopf

@@ -1,7 +1,5 @@
 """The /healthz, /readyz and /metrics endpoints."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Startup, supervision and shutdown of the operator process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Configuration and authentication for kopf."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Finds the kinds and namespaces that the operator can watch."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ Events repeat information from the status and the log, so they are dropped if th
 the rate limit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import structlog

@@ -5,8 +5,6 @@ reserved for Brokers and periodic resyncs, so that they never wait behind thousa
 resources. The bulk lane serves all other requests. Streams use neither lane.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

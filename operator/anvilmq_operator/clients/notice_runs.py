@@ -1,7 +1,5 @@
 """Asks a broker about the runs that a notice names, and finds the runs that cannot progress."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final, NamedTuple

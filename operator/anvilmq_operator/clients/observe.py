@@ -1,7 +1,5 @@
 """Uncached reads from the API server. All functions can raise KubeError."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Mapping

@@ -2,8 +2,6 @@
 may contain any part of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

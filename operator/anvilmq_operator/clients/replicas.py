@@ -1,7 +1,5 @@
 """Reads the status of each broker replica. This also works while no replica is ready."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Final

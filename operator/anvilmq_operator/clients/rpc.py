@@ -1,7 +1,5 @@
 """gRPC connections to the brokers. Failed calls raise from `anvilmq.errors` and are not retried."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import tempfile

@@ -1,7 +1,5 @@
 """Looks up the state of a run, and whether it is blocked."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

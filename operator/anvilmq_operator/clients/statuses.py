@@ -1,7 +1,5 @@
 """Writes statuses, leaving out the fields that an older CRD does not declare."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Dependencies and operations shared by all controllers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Tells a database which Broker uses it, so that it notices when it outlives one (rule 8.9)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import structlog

@@ -1,7 +1,5 @@
 """Routes watch events and queued work to the controllers."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 from weakref import WeakValueDictionary

@@ -3,8 +3,6 @@
 The cache can be stale. Check with the API server before concluding that a resource does not exist.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator

@@ -4,8 +4,6 @@ A *resync* restores a Broker's deleted objects and compares the namespace's defi
 broker's copies. An *audit* compares the cache with the API server to detect dead watches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

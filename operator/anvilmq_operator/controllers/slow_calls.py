@@ -3,8 +3,6 @@
 Each call is a separate item in the operator's work queue, so it does not delay reconciliations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final, cast

@@ -1,7 +1,5 @@
 """Explains why a run is stuck until someone acts. Ordinary delays and backlogs do not count."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -4,8 +4,6 @@ Argo CD waits indefinitely for a resource that is Progressing, and applies no la
 meanwhile. A stalled resource ends the sync. It is still retried, and recovers by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

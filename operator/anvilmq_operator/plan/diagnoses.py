@@ -1,7 +1,5 @@
 """Maps broker errors to condition reasons."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

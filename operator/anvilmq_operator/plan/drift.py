@@ -1,7 +1,5 @@
 """Compares desired manifests with live objects to avoid unnecessary writes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

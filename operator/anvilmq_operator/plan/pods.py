@@ -1,7 +1,5 @@
 """Interprets the status of a Broker's pods and StatefulSet."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Interprets the workload of a Broker, and especially the Deployment of one on PostgreSQL."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Summaries of the Broker and FlowTemplate that a resource needs, and shared status helpers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import StrEnum
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Pure functions that render a Broker's Kubernetes manifests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq_operator.model import EffectiveBroker

@@ -4,8 +4,6 @@ The Secrets and the claims have reserved names. Otherwise, permission to edit a 
 includes choosing its image, would give access to every Secret and volume in the namespace.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Renders the pod template that the StatefulSet and the Deployment share."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_operator import model

@@ -1,7 +1,5 @@
 """Renders the web dashboard. Its pod has no token, unless groups of users are mapped to tokens."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_operator import model

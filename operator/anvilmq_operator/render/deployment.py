@@ -1,7 +1,5 @@
 """Renders the Deployment of a Broker on PostgreSQL, and the objects that accompany it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

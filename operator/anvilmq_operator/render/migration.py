@@ -4,8 +4,6 @@ It is a plain pod rather than a Job so that its name is fixed. RBAC can then let
 this pod's log, which shows the progress, and no other pod's.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_operator import model

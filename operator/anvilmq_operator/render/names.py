@@ -1,7 +1,5 @@
 """Names, labels, ports and common metadata for a Broker's objects."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

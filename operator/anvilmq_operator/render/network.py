@@ -1,7 +1,5 @@
 """Renders a Broker's ServiceAccount, Services and NetworkPolicy."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_operator.model import EffectiveBroker

@@ -1,7 +1,5 @@
 """Parts that the operator's pods have in common."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_operator.model import EffectiveBroker

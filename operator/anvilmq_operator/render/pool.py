@@ -1,7 +1,5 @@
 """Renders a WorkerPool's Deployment, and a pod-creating runner's ServiceAccount and RoleBinding."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ prefix for the Secrets' names. Otherwise, permission to edit a Broker would give
 Secret in the namespace.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_operator.model import Postgres

@@ -1,7 +1,5 @@
 """Renders the pod that restores a backup. It is a plain pod, so that RBAC can name it."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The revisions of a Broker's pod templates, and the changes that all of its pods share."""
 
-from __future__ import annotations
-
 import enum
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Renders a Broker's StatefulSet."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ first, and is published to clients only after the broker accepts it. The operato
 own tokens in the file.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hmac

@@ -1,7 +1,5 @@
 """Renders a workspace's PersistentVolumeClaim, and the Kubernetes Job that owns the claim."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Deletes the Jobs of attempts that have ended, and limits how long finished Jobs are kept."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

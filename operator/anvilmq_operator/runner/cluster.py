@@ -1,7 +1,5 @@
 """The runner's access to the Jobs and pods in its namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

@@ -5,8 +5,6 @@ exited, the kubelet deletes the pod again without a grace period, and the API se
 time to the present. The pod then looks as if it had finished before it was deleted.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

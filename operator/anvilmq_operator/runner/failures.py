@@ -1,7 +1,5 @@
 """Records a pod's failure on its Job. The pod's deletion would otherwise look like a disruption."""
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog

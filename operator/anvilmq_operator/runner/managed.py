@@ -1,7 +1,5 @@
 """Runs the handlers in a namespace's JobSchedulers and FlowTemplates, and follows their changes."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any, Final
 

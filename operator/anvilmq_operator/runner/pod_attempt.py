@@ -2,8 +2,6 @@
 than failing it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Copies the output of an attempt's pods to the job's log."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Reads the result of a successful pod. One that may be damaged is reported as unavailable."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Starts the attempts of pod handlers, and hands them over when the runner stops."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Coroutine

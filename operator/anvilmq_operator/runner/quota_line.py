@@ -4,8 +4,6 @@ Kubernetes retries each active Job by itself. Any of them could then take the ro
 frees, ahead of older Jobs, and ahead of a broker that is restarting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Keeps the Job of one attempt in the `QuotaLine` for as long as a quota refuses its pod."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

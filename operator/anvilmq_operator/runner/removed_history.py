@@ -4,8 +4,6 @@ The cleaner trims a handler's history when another of its Jobs finishes, which n
 for such a step.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the handler of a FlowTemplate's step in the revision that its run is pinned to."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq import Anvil

@@ -1,7 +1,5 @@
 """Builds the senders of HTTP handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The runner's settings, which come from its pod."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lets the attempts that start together share their reads of the API server and the broker."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Hashable

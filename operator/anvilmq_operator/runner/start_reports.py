@@ -1,7 +1,5 @@
 """Explains why an attempt's pod has not started, and applies `startTimeoutSeconds`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

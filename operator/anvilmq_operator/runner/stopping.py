@@ -2,8 +2,6 @@
 reports its outcome.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from functools import partial

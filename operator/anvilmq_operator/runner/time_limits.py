@@ -1,7 +1,5 @@
 """A timeout that follows an injected clock."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The requests and pauses of one attempt."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 

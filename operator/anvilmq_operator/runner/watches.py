@@ -1,7 +1,5 @@
 """Follows the Jobs of running attempts, and their pods, with one watch for each kind."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Deletes the workspaces that their runs no longer need."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

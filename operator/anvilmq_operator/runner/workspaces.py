@@ -3,8 +3,6 @@
 A step does not start if the claim that held an earlier step's files has been lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """The name, labels and annotations of an attempt's Job."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Renders an attempt's Job from its handler's pod template."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

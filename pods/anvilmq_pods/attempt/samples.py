@@ -1,7 +1,5 @@
 """Renders a pod for a dry run, with sample values in place of its references."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Replaces the references in a pod template with values from the payload and the flow."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Connection lifecycle of `Anvil`."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Self
 

@@ -1,7 +1,5 @@
 """Flow methods of `Anvil`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import date
 from itertools import islice

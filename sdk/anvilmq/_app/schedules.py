@@ -1,7 +1,5 @@
 """Schedule methods of `Anvil`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import date
 from typing import Any, Unpack

@@ -1,7 +1,5 @@
 """The signal and message methods of `Anvil`."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from anvilmq._app.connection import AppConnection

@@ -5,8 +5,6 @@ models are sent as JSON. Unknown fields are ignored when decoding, so it is safe
 has a default.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from datetime import date, time

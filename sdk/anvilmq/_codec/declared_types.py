@@ -1,7 +1,5 @@
 """Looks inside type annotations: their aliases, union members, fields and type variables."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

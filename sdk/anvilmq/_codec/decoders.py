@@ -5,8 +5,6 @@ recursive alias. Each such type, and each class that contains one, is replaced b
 that is decoded separately.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import types

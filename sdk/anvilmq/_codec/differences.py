@@ -1,7 +1,5 @@
 """Finds the places in which a decoded value differs from the value that was sent."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import enum

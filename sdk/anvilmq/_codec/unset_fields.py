@@ -7,8 +7,6 @@ formatter writes and no string can contain. Other readers therefore ignore it, a
 model when the broker copies one part of a result into a payload.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

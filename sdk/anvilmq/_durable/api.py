@@ -1,7 +1,5 @@
 """The methods of `Job` that save a handler's progress and suspend it."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -9,8 +9,6 @@ proves nothing. An item has *moved* only if a name has lost its saved arguments,
 has them.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import itertools

@@ -5,8 +5,6 @@ find nothing, and a branch could then swallow a cancellation. A worker therefore
 its start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

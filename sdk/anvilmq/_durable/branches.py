@@ -27,8 +27,6 @@ A busy task may never end, so the run waits for it only for one of the limits be
 suspends with a warning, and the next run starts that task again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The child jobs that a durable handler calls."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any, Final, cast

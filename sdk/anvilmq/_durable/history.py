@@ -1,7 +1,5 @@
 """Tracks which of a job's checkpoints the current run has reached."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides and saves whether a job uses the new branch after a change to its handler's code."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 

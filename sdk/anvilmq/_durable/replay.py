@@ -6,8 +6,6 @@ same way in every run. New work starts only after the saved outcomes have been r
 of them may cancel it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

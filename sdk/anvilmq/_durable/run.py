@@ -1,7 +1,5 @@
 """The rules that a durable handler's steps, waits and calls have in common."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

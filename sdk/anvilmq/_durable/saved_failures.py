@@ -4,8 +4,6 @@ Nothing is unpickled or imported. An exception is rebuilt only from a class that
 already loaded.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import functools

@@ -9,8 +9,6 @@ before the job is known to be durable. The first run therefore saves the order t
 have, and later runs restore it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import dataclasses

@@ -1,7 +1,5 @@
 """Finds the type that a step's saved result is decoded to."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

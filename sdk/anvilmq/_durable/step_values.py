@@ -4,8 +4,6 @@ The step's work is done, so it is saved in any case and never repeats. The probl
 as a parameter of its content type, because no later run has the original value to compare with.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any, Final, Literal
 

@@ -1,7 +1,5 @@
 """Runs a step of a durable handler, retries it, and saves its result or its last failure."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -5,8 +5,6 @@ a crash or a suspension, later runs would skip a step whose writes were rolled b
 middleware therefore reports the open transaction before each try of a step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from anvilmq._durable.branches import IN_STEP

@@ -1,7 +1,5 @@
 """The sleeps of a durable handler, and its waits for signals and messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple

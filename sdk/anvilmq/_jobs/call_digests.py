@@ -6,8 +6,6 @@ for the payload, and its second half is for the options. Receipts store it, so c
 makes repeated calls fail across an upgrade.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 from collections.abc import Mapping

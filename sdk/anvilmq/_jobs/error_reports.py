@@ -1,7 +1,5 @@
 """Describes a handler's exceptions to the broker."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds and sends flow requests. The coroutines run on the I/O loop."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import secrets

@@ -1,7 +1,5 @@
 """Stores a flow that was built in Python as a template."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, MutableMapping
 from typing import Any, Final, NamedTuple
 

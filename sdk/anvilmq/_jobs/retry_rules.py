@@ -8,8 +8,6 @@ In an exception group, the most serious member decides, so the order of the memb
 4. `AwaitChildren`.
 """
 
-from __future__ import annotations
-
 from anvilmq._jobs.attempts import Attempt
 from anvilmq.errors import BulkRejected
 from anvilmq.outcomes import (

@@ -1,7 +1,5 @@
 """Stores a flow that was built in Python as a template, which is what a scheduler runs."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from typing import Final

@@ -1,7 +1,5 @@
 """Checks a handler's signature, which can omit the job, the payload or both."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

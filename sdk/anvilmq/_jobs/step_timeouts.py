@@ -4,8 +4,6 @@ Nothing stops that function's thread. An exception that is raised from another t
 a blocking call returns, which is just after its side effect and before that effect is recorded.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Support for `Job.stub`, which lets tests call a handler without a worker or broker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Measures how long an attempt's calls have waited for an absent broker (rule 1.24)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from anvilmq._transport import restarts, threads

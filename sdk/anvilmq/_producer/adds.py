@@ -8,8 +8,6 @@ The broker recognizes it and replays its response. A frame is dropped once all o
 stopped waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import logging

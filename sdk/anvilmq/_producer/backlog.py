@@ -5,8 +5,6 @@ its payload. The size of a waiting payload is unknown and is estimated from rece
 limit can be exceeded by about one frame.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 from collections import deque

@@ -1,7 +1,5 @@
 """Sends bulk adds on a long-lived stream, which costs both sides less than one call per batch."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress

@@ -5,8 +5,6 @@ as unary calls. If a response is lost, the batch is resent with the same sequenc
 broker replays its response.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Sequence
 from typing import Final

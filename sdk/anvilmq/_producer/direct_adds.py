@@ -6,8 +6,6 @@ resends it with the same sequence number. Responses arrive on the stream's own t
 event loop may block or end at any time.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

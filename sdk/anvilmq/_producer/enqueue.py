@@ -1,7 +1,5 @@
 """Runs middleware around a request that adds jobs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Literal, Protocol

@@ -1,7 +1,5 @@
 """Pending adds, the frames that carry them, and the delivery of results to their callers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The job that the calling code is handling. It is defined here because handles need it too."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Keeps the jobs of sync handlers in the queue until a blocking test lets them run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The clock that the test environment's broker and worker share."""
 
-from __future__ import annotations
-
 import math
 
 from anvilmq._transport.clock import ManualClock

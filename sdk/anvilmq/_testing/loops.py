@@ -1,7 +1,5 @@
 """The I/O loops of the two test environments, and the thread on which each runs sync handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

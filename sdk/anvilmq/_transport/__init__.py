@@ -4,8 +4,6 @@
 `loopback.Loopback` for an in-process broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from typing import Any, Literal, Protocol, runtime_checkable
 

@@ -1,7 +1,5 @@
 """The authentication, version check and keepalive settings of both network transports."""
 
-from __future__ import annotations
-
 import abc
 import contextlib
 import time

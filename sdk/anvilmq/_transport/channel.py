@@ -1,7 +1,5 @@
 """The grpcio transport. Import this module only when connecting, because grpc is slow to import."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib

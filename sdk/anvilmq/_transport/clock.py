@@ -1,7 +1,5 @@
 """The SDK's clock interface, with a system implementation and a manual one for tests."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

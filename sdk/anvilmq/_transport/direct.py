@@ -5,8 +5,6 @@ uses the call object beneath them, which is not public. Callers must be able to 
 later grpcio changes that object.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Converts the failures of either gRPC library to SDK errors."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Final

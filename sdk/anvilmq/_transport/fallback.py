@@ -1,7 +1,5 @@
 """A pure-Python transport built on grpclib, for processes in which grpcio does not work."""
 
-from __future__ import annotations
-
 import _socket
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ Each process has one I/O thread, because grpc.aio requires a single loop and a b
 not delay lease renewals. `anvilmq.testing` uses the test's own loop instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """A transport to an in-process broker that uses neither gRPC nor sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing

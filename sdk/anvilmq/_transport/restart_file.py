@@ -4,8 +4,6 @@ The file holds `Times`. A program holds a shared lock on it during each call, so
 pause the attempt's timeout.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

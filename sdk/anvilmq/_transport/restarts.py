@@ -11,8 +11,6 @@ While the broker responds to the worker, calls keep their timeouts. Its lease is
 forever, so nothing else would end the wait for another broker.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

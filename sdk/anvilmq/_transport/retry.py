@@ -1,7 +1,5 @@
 """The retry and backoff policy for all calls to the broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

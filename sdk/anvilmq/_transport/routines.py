@@ -6,8 +6,6 @@ be a routine, which is a generator that yields each pending reply and receives i
 exception.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, cast

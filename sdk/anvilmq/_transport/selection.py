@@ -4,8 +4,6 @@ grpcio is faster, but it hangs under gevent and in a process that inherited its 
 fork.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

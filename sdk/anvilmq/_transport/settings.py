@@ -1,7 +1,5 @@
 """Connection settings. This is the only SDK module that reads environment variables."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -8,8 +8,6 @@ An overdue stream therefore causes one unary call, the probe, and is replaced on
 responds to the probe alone, or if the probe fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -5,8 +5,6 @@ other greenlet too, and Django would then reject their database queries. The I/O
 always runs in an operating system thread.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """Loads the trusted root certificates and the client certificate."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import re

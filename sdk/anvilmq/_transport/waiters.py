@@ -4,8 +4,6 @@ Waking an event loop costs a system call and contention for the GIL, so each bat
 once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 Every method except `ended` runs on the I/O loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Runs the event loop of a dedicated worker process, which handlers must not be able to stop."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import traceback

@@ -2,8 +2,6 @@
 broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -2,8 +2,6 @@
 repeats the job.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -10,8 +10,6 @@ The broker delays reports that exceed ten frames per second for one job, so repo
 stay below that rate.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence

@@ -2,8 +2,6 @@
 not apply.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -6,8 +6,6 @@ and the remaining attempts get their own. A handler that suspended on its previo
 task from the start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import functools

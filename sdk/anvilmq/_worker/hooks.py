@@ -1,7 +1,5 @@
 """Runs an app's startup hooks, lifespans and shutdown hooks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -2,8 +2,6 @@
 their place.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

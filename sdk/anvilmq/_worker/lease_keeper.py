@@ -7,8 +7,6 @@ so short jobs cause no calls. contrib/celery/DESIGN.md describes how the two pro
 together.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ Most jobs finish long before their lease needs renewal, so the table is not sort
 bound on the next due time and scans all leases when that time arrives.
 """
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -1,7 +1,5 @@
 """Worker logging. Log records never contain payloads."""
 
-from __future__ import annotations
-
 import logging
 
 from anvilmq import context

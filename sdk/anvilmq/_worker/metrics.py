@@ -4,8 +4,6 @@ Run times are counted here, because a prometheus-client observation costs ten ti
 library is imported only to serve a scrape.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence

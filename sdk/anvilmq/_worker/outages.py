@@ -1,7 +1,5 @@
 """Tells running jobs when their worker is cut off from the broker, so that their calls wait."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ The I/O thread, the handler loop and handler threads all use a pool, so a lock p
 thread that finishes a job takes the next prefetched job directly, without involving the I/O thread.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Sequence

@@ -2,8 +2,6 @@
 loop hangs.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable
 

@@ -5,8 +5,6 @@ after five. A worker that holds a job therefore pings a quiet stream, and an out
 broker does not respond. The stream stays open, because the link may only be slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

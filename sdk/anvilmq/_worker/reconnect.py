@@ -1,7 +1,5 @@
 """Decides whether and when a worker reconnects after losing its session."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

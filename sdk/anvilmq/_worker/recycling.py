@@ -2,8 +2,6 @@
 one.
 """
 
-from __future__ import annotations
-
 import mmap
 import re
 import sys

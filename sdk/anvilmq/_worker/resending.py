@@ -4,8 +4,6 @@ A proxy may reset a stream that exceeds a size, which is 1 MB for nginx. Resendi
 once would then break each new stream before the broker had acknowledged anything.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 BATCH_BYTES: Final = 256 << 10

@@ -1,7 +1,5 @@
 """A worker's side of the restart grace period (rule 1.24). Times are monotonic seconds."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

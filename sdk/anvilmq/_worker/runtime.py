@@ -1,7 +1,5 @@
 """Creates and connects the components of a running worker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

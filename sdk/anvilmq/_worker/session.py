@@ -1,7 +1,5 @@
 """Maintains a worker's bidirectional stream to the broker. DESIGN.md describes its states."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

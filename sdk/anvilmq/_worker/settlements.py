@@ -1,7 +1,5 @@
 """Builds the messages (settlements) that report a failed or interrupted attempt to the broker."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -2,8 +2,6 @@
 that setup.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

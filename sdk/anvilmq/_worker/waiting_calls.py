@@ -4,8 +4,6 @@ Otherwise the wait would use up the time that the handler needs for the rest of 
 monotonic seconds.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Detects handlers that block the event loop or the whole process."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

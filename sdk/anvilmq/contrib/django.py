@@ -1,7 +1,5 @@
 """Run handlers that use Django, and add jobs when a transaction commits."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterator

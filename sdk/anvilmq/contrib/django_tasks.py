@@ -3,8 +3,6 @@
 The framework is `django.tasks` since Django 6.0, and `django-tasks` before that.
 """
 
-from __future__ import annotations
-
 import builtins
 import copy
 import importlib

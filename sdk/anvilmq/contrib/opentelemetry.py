@@ -1,7 +1,5 @@
 """Trace enqueue calls and attempts with OpenTelemetry."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Add jobs together with a SQLAlchemy transaction, and keep durable steps out of one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

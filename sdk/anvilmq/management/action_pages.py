@@ -1,7 +1,5 @@
 """Sends a bulk action, such as retrying all failed jobs, page by page, and adds up the results."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import batched

@@ -1,7 +1,5 @@
 """Collects a filter's error groups over all pages."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Builds and reads the messages of a repair, for `Anvil.repair` and `anvilmq schedule repair`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Converts and describes the time that a run is for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Final

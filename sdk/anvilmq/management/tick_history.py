@@ -1,7 +1,5 @@
 """Reads the history of a scheduler's ticks, for `Anvil.ticks` and `anvilmq schedule history`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from datetime import MAXYEAR, date, datetime
 from typing import Final

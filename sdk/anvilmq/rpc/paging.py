@@ -1,7 +1,5 @@
 """Follows the page tokens of a request."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol
 

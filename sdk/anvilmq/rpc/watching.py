@@ -1,7 +1,5 @@
 """Keeps a WatchEvents call open across lost connections, for the SDK and the CLI."""
 
-from __future__ import annotations
-
 import copy
 import math
 import random

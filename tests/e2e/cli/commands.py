@@ -1,7 +1,5 @@
 """Runs CLI commands as subprocesses."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

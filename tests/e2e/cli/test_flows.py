@@ -1,7 +1,5 @@
 """The `flow` commands with a real broker and worker."""
 
-from __future__ import annotations
-
 from tests.e2e.cli.commands import Commands
 
 TREE = """

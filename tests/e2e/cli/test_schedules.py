@@ -1,7 +1,5 @@
 """The `schedule` commands with a real broker."""
 
-from __future__ import annotations
-
 from tests.e2e.cli.commands import Commands
 from tests.support.rules import rule
 

@@ -1,7 +1,5 @@
 """Follows the steps of a tutorial or a guide. `clients` are the shell's extra variables."""
 
-from __future__ import annotations
-
 import time
 import urllib.error
 import urllib.request

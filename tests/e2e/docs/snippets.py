@@ -5,8 +5,6 @@ command and the lines after it are the expected output, in which `…` matches a
 block with a title runs in the background.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

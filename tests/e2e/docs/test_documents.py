@@ -1,7 +1,5 @@
 """The README, tutorials and how-to guides work as written."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the example program that `make run` starts."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

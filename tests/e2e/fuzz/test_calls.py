@@ -1,7 +1,5 @@
 """No request causes INTERNAL or UNKNOWN, and a rejected request writes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Serves an in-process broker over gRPC on a loopback port."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

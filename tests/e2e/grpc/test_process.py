@@ -1,7 +1,5 @@
 """Startup, reconnection and shutdown of the gateway process."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The gRPC server: malformed requests, size limits, health checks, streams and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

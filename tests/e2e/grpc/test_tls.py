@@ -1,7 +1,5 @@
 """Server TLS, certificate reloading and mutual TLS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

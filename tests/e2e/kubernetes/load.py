@@ -1,7 +1,5 @@
 """Generate load from the worker's pod and record the history of each job."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from collections.abc import Iterator

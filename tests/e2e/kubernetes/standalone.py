@@ -1,7 +1,5 @@
 """Manifests that run the broker and worker images without the operator."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from tools.cluster import images, settings

@@ -1,7 +1,5 @@
 """Run all of examples/kubernetes in one namespace, on a Broker with TLS."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

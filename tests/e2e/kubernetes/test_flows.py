@@ -1,7 +1,5 @@
 """Apply the example FlowTemplate, and check the flows that a worker pod completes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

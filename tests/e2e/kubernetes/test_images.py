@@ -2,8 +2,6 @@
 replaced.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

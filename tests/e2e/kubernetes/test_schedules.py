@@ -2,8 +2,6 @@
 worker completes.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from datetime import datetime, timedelta

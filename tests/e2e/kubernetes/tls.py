@@ -1,7 +1,5 @@
 """TLS Secrets."""
 
-from __future__ import annotations
-
 import base64
 
 from tests.support import certificates

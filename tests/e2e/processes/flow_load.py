@@ -1,7 +1,5 @@
 """Generates flows that cover every failure policy, and merges children into them while they run."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import itertools

@@ -1,7 +1,5 @@
 """Producers and workers that use the public SDK and record what they observe."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Fairness between producers when one of them floods a gateway."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from pathlib import Path

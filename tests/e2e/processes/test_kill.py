@@ -2,8 +2,6 @@
 early.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

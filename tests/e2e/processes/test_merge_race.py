@@ -2,8 +2,6 @@
 last child.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -4,8 +4,6 @@ The weekend is written to the broker's data directory with a fake clock. Real pr
 everything after it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Each scheduled run creates exactly one job, even when broker processes are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

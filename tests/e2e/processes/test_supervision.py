@@ -1,7 +1,5 @@
 """How the supervisor handles child processes that crash, freeze or fail to start."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

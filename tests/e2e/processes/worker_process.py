@@ -1,7 +1,5 @@
 """Runs a worker in a subprocess."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

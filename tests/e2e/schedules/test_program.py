@@ -1,7 +1,5 @@
 """The schedule API of the SDK and admin client, including a broker restart."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

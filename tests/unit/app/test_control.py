@@ -1,7 +1,5 @@
 """The control protocol between the supervisor and a child, over a real socket pair."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The in-process broker behaves like the gRPC server and runs on a manual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager

@@ -1,7 +1,5 @@
 """Log output from broker processes that share one stream."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Creation and cleanup of the directory that holds the engine's socket."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import tempfile

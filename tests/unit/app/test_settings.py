@@ -1,7 +1,5 @@
 """Parsing and validation of the broker's settings."""
 
-from __future__ import annotations
-
 from importlib import metadata
 from pathlib import Path
 from typing import Any

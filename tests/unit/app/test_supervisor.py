@@ -1,7 +1,5 @@
 """Supervisor logic that needs no child processes. See tests/e2e/processes for the rest."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

@@ -1,7 +1,5 @@
 """Run the Argo CD health checks in Lua 5.1 against sample resources."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Conventions that every CRD follows."""
 
-from __future__ import annotations
-
 import runpy
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The generated JSON schemas reject unknown fields and contain no Kubernetes extensions."""
 
-from __future__ import annotations
-
 import json
 import runpy
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Starts successive brokers on the same data, for tests that involve a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from anvilmq_broker.engine.inproc import InprocEngine

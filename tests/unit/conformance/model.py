@@ -5,8 +5,6 @@ comparison ignores error wording and any ordering that is not guaranteed. `model
 each step independently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final

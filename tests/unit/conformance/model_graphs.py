@@ -2,8 +2,6 @@
 everything after each event.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 from typing import Any

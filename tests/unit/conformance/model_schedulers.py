@@ -1,7 +1,5 @@
 """Extends the state machine in model.py with schedulers and templates."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Helpers for testing schedulers against a store, without an engine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

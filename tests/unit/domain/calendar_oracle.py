@@ -4,8 +4,6 @@ It imports nothing from the broker. cronsim lists the dates and times of each ex
 supplies the weeks and the business days, and rule 6.4 is then applied to each time on its own.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass

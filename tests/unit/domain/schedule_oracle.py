@@ -4,8 +4,6 @@ following rule 6.4.
 It has its own parser and shares no code with the broker.
 """
 
-from __future__ import annotations
-
 import re
 from calendar import monthrange
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Helpers that create and fire schedulers without a store."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

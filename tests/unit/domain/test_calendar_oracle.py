@@ -1,7 +1,5 @@
 """Compare the ticks of random calendars with those that cronsim and dateutil give."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from datetime import UTC, datetime

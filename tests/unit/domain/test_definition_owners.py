@@ -1,7 +1,5 @@
 """Ownership of schedulers by custom resources."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

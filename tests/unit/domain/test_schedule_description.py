@@ -1,7 +1,5 @@
 """English descriptions of schedules."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -4,8 +4,6 @@ Every known difference has a predicate and an example below. Any other differenc
 bug in one of the two. Purely syntactic differences, such as `?` and `L5`, are translated first.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

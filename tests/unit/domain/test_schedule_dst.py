@@ -1,7 +1,5 @@
 """Expected ticks around daylight saving transitions, with half-hour changes and a skipped day."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from itertools import pairwise
 from zoneinfo import ZoneInfo

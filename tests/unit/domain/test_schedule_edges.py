@@ -1,7 +1,5 @@
 """Schedule edge cases: long downtime, the limits of the date range, and unusual time zones."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from datetime import UTC, datetime

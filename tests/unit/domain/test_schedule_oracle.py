@@ -1,7 +1,5 @@
 """Compare ticks around clock changes with a brute-force implementation of rule 6.4."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

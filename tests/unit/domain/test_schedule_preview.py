@@ -1,7 +1,5 @@
 """Schedule previews: the next ticks, the description and daylight saving warnings."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Properties that hold for every schedule at any time."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Catch-up after downtime, starting deadlines and jitter."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """How start and end times, limits, edits, suspension and clock changes affect the next tick."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

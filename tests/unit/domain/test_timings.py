@@ -1,7 +1,5 @@
 """A scheduler's timing is one value, whose stored form never changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from anvilmq_broker.domain.messages.schedulers import CalendarSpec, SchedulerSpec

@@ -1,7 +1,5 @@
 """Drives the engine's loop."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.workers import AddCredit, Deliveries, OpenSession, Pool
 from anvilmq_broker.engine.loop import Engine

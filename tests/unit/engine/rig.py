@@ -1,7 +1,5 @@
 """A test harness that runs the engine on a manual clock and simulates gateways and workers."""
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import Any, Self
 

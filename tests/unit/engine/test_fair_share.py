@@ -1,7 +1,5 @@
 """Fair sharing of the limit on in-flight adds."""
 
-from __future__ import annotations
-
 from anvilmq_broker.ipc.fair_share import MAX_OVERSHOOT, FairShare
 
 

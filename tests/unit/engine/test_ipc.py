@@ -1,7 +1,5 @@
 """The IPC layer over real sockets: handshake, framing, backpressure and disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

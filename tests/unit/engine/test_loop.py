@@ -1,7 +1,5 @@
 """Batch limits, ordering within a batch, and recovery from pauses."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Pruning runs promptly when rows have expired, and does not run otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 
 from anvilmq_broker.domain.messages.attempts import Claim

@@ -1,7 +1,5 @@
 """Runs a gateway against the real engine, in process and on a fake clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Self

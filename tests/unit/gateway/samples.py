@@ -1,7 +1,5 @@
 """Sample messages and records for gateway tests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq_broker.domain import ids

@@ -1,7 +1,5 @@
 """Authorization of RPCs, batch items and listings."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Pipelining, ordering and error handling of AddJobStream."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

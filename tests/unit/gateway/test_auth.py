@@ -1,7 +1,5 @@
 """Token authentication, queue patterns and the tokens file."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

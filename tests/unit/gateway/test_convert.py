@@ -1,7 +1,5 @@
 """Conversion between protobuf messages and domain objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

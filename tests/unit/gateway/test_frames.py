@@ -1,7 +1,5 @@
 """Packing and ordering of the frames that are sent to a worker."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.attempts import Interrupt
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.gateway.convert.deliveries import (

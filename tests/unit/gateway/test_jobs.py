@@ -1,7 +1,5 @@
 """The unary RPCs of JobService and ReceiptService."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

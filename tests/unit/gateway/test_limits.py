@@ -1,7 +1,5 @@
 """Boundary tests for request limits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

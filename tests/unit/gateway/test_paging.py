@@ -1,7 +1,5 @@
 """Page tokens and pagination."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rate limiting of progress and log reports on a worker stream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq_broker.domain.errors import Rejection

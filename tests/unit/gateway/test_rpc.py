@@ -1,7 +1,5 @@
 """RPC dispatch: malformed requests, unsupported features, errors, metrics and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

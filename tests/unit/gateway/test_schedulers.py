@@ -1,7 +1,5 @@
 """SchedulerService requests, responses and validation, and ownership by Kubernetes resources."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

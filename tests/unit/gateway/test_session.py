@@ -1,7 +1,5 @@
 """The lifecycle of a worker session on the Work stream."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The unary RPCs of WorkerService."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

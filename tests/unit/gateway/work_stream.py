@@ -1,7 +1,5 @@
 """A worker's stream to the gateway."""
 
-from __future__ import annotations
-
 from typing import Any, Self
 
 from anvilmq_broker.domain.messages.workers import (

@@ -5,8 +5,6 @@ server-side apply, and watches without deletion events. It has no schema validat
 or controllers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import itertools

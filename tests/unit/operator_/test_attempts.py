@@ -1,7 +1,5 @@
 """Rendering and interpreting the Kubernetes Job of an attempt."""
 
-from __future__ import annotations
-
 import json
 import re
 

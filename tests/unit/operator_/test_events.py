@@ -1,7 +1,5 @@
 """Posting and rate limiting of Kubernetes Events."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

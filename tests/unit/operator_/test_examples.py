@@ -1,7 +1,5 @@
 """Apply the manifests in examples/kubernetes to an in-process operator and broker."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

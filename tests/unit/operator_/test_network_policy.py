@@ -1,7 +1,5 @@
 """Contents of a Broker's NetworkPolicy. These tests check the manifest, not its enforcement."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.unit.operator_.builders import KEDA

@@ -1,7 +1,5 @@
 """Reconciling and scaling WorkerPools against a real broker."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

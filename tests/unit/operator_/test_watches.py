@@ -1,7 +1,5 @@
 """Handling of watch events, including a run through kopf itself."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Reads the operator's timers."""
 
-from __future__ import annotations
-
 from anvilmq_operator.model import broker_key
 from tests.unit.operator_.harness import OperatorHarness
 

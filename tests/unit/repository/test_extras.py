@@ -1,7 +1,5 @@
 """Commands whose extra was not installed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The test environment and job stubs in anvilmq.testing."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

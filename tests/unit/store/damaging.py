@@ -1,7 +1,5 @@
 """Crashes and damages a database."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

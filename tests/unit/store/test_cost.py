@@ -4,8 +4,6 @@ Cost is measured in SQLite virtual machine steps, which count the rows visited b
 an index.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

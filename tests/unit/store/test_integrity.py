@@ -1,7 +1,5 @@
 """The background integrity check after an unclean shutdown."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

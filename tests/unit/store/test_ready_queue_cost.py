@@ -1,7 +1,5 @@
 """The number of statements does not grow with the number of queues or priorities."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.bundles import new_job, slots

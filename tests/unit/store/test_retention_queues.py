@@ -1,7 +1,5 @@
 """Pruning examines only the queues that are due, and treats them fairly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

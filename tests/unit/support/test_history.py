@@ -1,7 +1,5 @@
 """The history checker accepts valid histories and reports each kind of violation."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 

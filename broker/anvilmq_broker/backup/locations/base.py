@@ -1,7 +1,5 @@
 """The operations that directories and S3 prefixes share."""
 
-from __future__ import annotations
-
 import hashlib
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager, suppress

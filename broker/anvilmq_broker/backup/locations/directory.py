@@ -1,7 +1,5 @@
 """Stores backups in a directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import IO
 

@@ -1,7 +1,5 @@
 """Resolves the paths and URLs that administrators give."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

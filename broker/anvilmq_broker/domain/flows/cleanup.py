@@ -4,8 +4,6 @@ A node that is cancelled or passes its deadline is *stopping* for as long as a c
 it is unfinished.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

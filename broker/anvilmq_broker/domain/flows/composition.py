@@ -1,7 +1,5 @@
 """Checks the templates that a flow runs as steps, before any of them is expanded (rule 9.12)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the conditions in a template that no run can meet (rule 9.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

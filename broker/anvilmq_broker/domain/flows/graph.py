@@ -4,8 +4,6 @@ A graph is a flow whose nodes all have a `step`. The first node is its root, and
 root's children.
 """
 
-from __future__ import annotations
-
 import difflib
 import graphlib
 import re

@@ -1,7 +1,5 @@
 """Validate a flow template's parameter declarations, and the values that a run passes for them."""
 
-from __future__ import annotations
-
 import difflib
 import json
 import re

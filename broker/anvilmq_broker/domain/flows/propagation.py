@@ -1,7 +1,5 @@
 """Propagates job changes through flows in memory, so that a store can save them all together."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace

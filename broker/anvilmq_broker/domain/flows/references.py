@@ -5,8 +5,6 @@ References are found once, in the source of a step. Compiling encloses each one 
 JSON cannot contain, so no parameter, result or item can ever be mistaken for a reference.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress

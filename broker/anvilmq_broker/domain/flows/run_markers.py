@@ -4,8 +4,6 @@ The template is rendered with markers in place of those two values. Each marker 
 value, so every size check still holds after a plain search and replace has filled them in.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

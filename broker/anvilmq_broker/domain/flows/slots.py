@@ -1,7 +1,5 @@
 """Rules for the slots that limit the concurrent runs of a template (rule 9.14)."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Final

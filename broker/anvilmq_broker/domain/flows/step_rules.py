@@ -1,7 +1,5 @@
 """Decides what happens to a graph's node once its dependencies have finished (rules 9.2 to 9.7)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from decimal import Decimal

@@ -9,8 +9,6 @@ A template can contain a million placeholders, but only a few distinct ones. Pyt
 per distinct placeholder, which keeps rendering fast.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping

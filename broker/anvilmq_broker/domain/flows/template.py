@@ -2,8 +2,6 @@
 run (rule 5.9).
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Limits on a job's checkpoints, and the rules for when its waits end (rules 10.1 to 10.10)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Build the initial state of new jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

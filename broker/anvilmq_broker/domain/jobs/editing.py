@@ -1,7 +1,5 @@
 """Rules for changing the payload, priority and due time of an unfinished job (rule 1.11)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

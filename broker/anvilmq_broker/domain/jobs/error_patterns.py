@@ -1,7 +1,5 @@
 """Reduces error messages to patterns, so that failures with one cause form one group."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

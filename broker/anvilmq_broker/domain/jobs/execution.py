@@ -1,7 +1,5 @@
 """Transitions that start and end an attempt."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -2,8 +2,6 @@
 resulting `Change`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

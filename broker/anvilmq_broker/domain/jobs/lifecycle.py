@@ -1,7 +1,5 @@
 """Transitions caused by timers, cancellation, manual retries and a job's children."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import events

@@ -1,7 +1,5 @@
 """Resolve a job's retry, lease and retention options."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -1,7 +1,5 @@
 """State changes that are shared by the execution and lifecycle rules."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import events

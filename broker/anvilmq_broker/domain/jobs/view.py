@@ -1,7 +1,5 @@
 """Convert stored jobs to query results and deliveries."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """Messages for adding jobs."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 import msgspec

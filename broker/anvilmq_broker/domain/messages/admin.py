@@ -1,7 +1,5 @@
 """Messages for editing jobs, and for acting on all jobs that match a filter (rule 1.11)."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import msgspec

@@ -1,7 +1,5 @@
 """Messages for listing and deciding approvals, which are graph steps that wait for a signal."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Messages for claiming jobs, renewing leases and reporting on attempts."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.errors import Rejection

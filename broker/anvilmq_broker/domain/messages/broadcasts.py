@@ -1,7 +1,5 @@
 """Messages for broadcasts, which the engine relays without storing them."""
 
-from __future__ import annotations
-
 import msgspec
 
 

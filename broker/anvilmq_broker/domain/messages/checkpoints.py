@@ -1,7 +1,5 @@
 """Messages for the checkpoints and signals of durable handlers."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 import msgspec

@@ -1,7 +1,5 @@
 """Values that are shared by several kinds of message."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.state import ChildFailureOrZero

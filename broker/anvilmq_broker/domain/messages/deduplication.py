@@ -1,7 +1,5 @@
 """Messages for deduplication IDs (rule 2.3)."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 import msgspec

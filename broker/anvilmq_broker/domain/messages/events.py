@@ -1,7 +1,5 @@
 """Messages for reading the event log (rule 1.13)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.events import EventSeries

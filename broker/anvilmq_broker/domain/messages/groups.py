@@ -2,8 +2,6 @@
 has no jobs.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value

@@ -1,7 +1,5 @@
 """Messages for inspecting, cancelling, retrying and deleting jobs."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.backoff import Backoff

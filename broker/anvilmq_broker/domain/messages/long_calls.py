@@ -1,7 +1,5 @@
 """Messages for commands that span transactions. Only the engine and the store exchange them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.errors import Rejection

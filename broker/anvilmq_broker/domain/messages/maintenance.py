@@ -1,7 +1,5 @@
 """Messages for the engine's timers, retention and server information."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef

@@ -1,7 +1,5 @@
 """Messages for configuring, pausing and inspecting queues."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch

@@ -1,7 +1,5 @@
 """Messages for inspecting and releasing idempotency keys."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value

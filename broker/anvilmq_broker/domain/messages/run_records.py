@@ -1,7 +1,5 @@
 """Messages about the records that keep FlowRuns from running again (rule 8.8)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value

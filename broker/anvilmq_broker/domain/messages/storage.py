@@ -3,8 +3,6 @@
 They are all sent as queries, because the engine must handle them between transactions.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

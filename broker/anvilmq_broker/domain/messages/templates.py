@@ -1,7 +1,5 @@
 """Messages for managing and running flow templates."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.flows.parameters import Parameter

@@ -4,8 +4,6 @@ A session is a worker's streaming connection, and a notice is a one-way message.
 number of jobs that a worker has requested and not yet received.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain.messages.attempts import (

@@ -1,7 +1,5 @@
 """Rules for changing a queue's settings, pauses and owner (rules 4.1 and 6.7)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

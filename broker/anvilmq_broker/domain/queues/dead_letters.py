@@ -2,8 +2,6 @@
 (rule 1.16).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A reservation records the job that holds an ID. In keep-last mode, it can also n
 That job is the *successor*, and it stays out of the ready queue until the holder finishes.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

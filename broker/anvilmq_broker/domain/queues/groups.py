@@ -5,8 +5,6 @@ job is not a head: it keeps one of the group's places, and resumes in it. Only o
 can be in the ready queue, so a claim never examines a blocked group.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Configurable limits that the store enforces inside a transaction."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

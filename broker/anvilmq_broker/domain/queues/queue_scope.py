@@ -1,7 +1,5 @@
 """Check queue names against the patterns that a token is authorized for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 

@@ -1,7 +1,5 @@
 """A rate limit of a queue, a group or a worker. `sliding_window` applies it (rule 4.2)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 A singleton key is released as soon as its job finishes. Other keys are kept for a time after that.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

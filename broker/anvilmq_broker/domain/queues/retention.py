@@ -1,7 +1,5 @@
 """How long finished jobs and related records are kept (rule 1.12)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ Starts that are close together share one entry, which has the time of the latest
 record's size. It can delay a start by up to 1% of the window, but never allows one too early.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

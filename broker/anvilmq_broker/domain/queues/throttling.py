@@ -1,7 +1,5 @@
 """Decide how many jobs a queue's pause, concurrency and rate limits admit (rules 4.1 and 4.2)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.jobs import Wait

@@ -1,7 +1,5 @@
 """Moves days to the Nth business day (rule 6.21). A day that moves is a *source* of its target."""
 
-from __future__ import annotations
-
 from datetime import MAXYEAR
 from functools import lru_cache
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ An expression matches some days, of which `every_weeks` keeps the *unmoved* days
 which they move.
 """
 
-from __future__ import annotations
-
 from calendar import isleap, monthrange, weekday
 from collections.abc import Collection
 from datetime import MAXYEAR

@@ -8,8 +8,6 @@ because croniter differs from Kubernetes: it reads `48-48` as every minute and `
 is given one list item at a time because it rejects lists such as `1,5#2`.
 """
 
-from __future__ import annotations
-
 import re
 from calendar import monthrange
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A *day* is a local date, counted from 1970-01-01. A *day set* belongs to a range
 usually a year. Its bit `n` stands for day `n` of that range, counting from 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import date
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Create, update and suspend schedulers, and convert them to query results (rules 6.5 and 6.7)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Preview a schedule with an English description, its next ticks and any warnings (rule 6.8)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, timedelta
 from itertools import groupby, product

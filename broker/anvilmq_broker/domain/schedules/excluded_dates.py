@@ -1,7 +1,5 @@
 """Parses the dates that a calendar excludes (rule 6.21)."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from calendar import isleap

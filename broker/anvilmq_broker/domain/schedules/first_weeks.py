@@ -1,7 +1,5 @@
 """Decides on which day the weeks of `every_weeks` begin (rule 6.21)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Judges the ticks that did not complete by their stored causes (rule 6.10)."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

@@ -5,8 +5,6 @@ machine's local zone is never used. Zones are cached, so the process must restar
 to a zone that it has already loaded.
 """
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta

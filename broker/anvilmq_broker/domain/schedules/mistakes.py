@@ -1,7 +1,5 @@
 """Rejects a schedule that fires at other times than it appears to (rule 6.8)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.errors import Rejection

@@ -1,7 +1,5 @@
 """Decides how long after a tick a scheduler without a successful run is overdue (rule 6.12)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec

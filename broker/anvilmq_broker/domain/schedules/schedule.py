@@ -1,7 +1,5 @@
 """Parses cron, calendar, interval and manual schedules, and calculates their ticks (rule 6.1)."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Iterator

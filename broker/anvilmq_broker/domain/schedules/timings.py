@@ -1,7 +1,5 @@
 """Defines which fields of a scheduler decide its ticks, and parses, caches and encodes them."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import pairwise
 from typing import Final

@@ -12,8 +12,6 @@ both passes of a fold.
 expression selects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Rejects or postpones commands while the volume is full or the broker is in maintenance mode."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

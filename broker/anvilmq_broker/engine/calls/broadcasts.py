@@ -2,8 +2,6 @@
 nothing behind.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Builds the responses to ClaimJobs calls while their batch is still open."""
 
-from __future__ import annotations
-
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery
 from anvilmq_broker.domain.messages.common import LeaseRef

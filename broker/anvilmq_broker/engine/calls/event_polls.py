@@ -1,7 +1,5 @@
 """Event readers that have reached the end of the log and are waiting for a commit."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.event_filters import may_match

@@ -2,8 +2,6 @@
 DESIGN.md.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, get_args

@@ -1,7 +1,5 @@
 """Validates and renders large templates on a background thread, which never touches the store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Long-polling calls: ClaimJobs waits for a job to become ready, and WaitJob for one to finish."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

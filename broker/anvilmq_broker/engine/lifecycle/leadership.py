@@ -2,8 +2,6 @@
 FAILOVER.md.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Final

@@ -1,7 +1,5 @@
 """Prepares the engine for a planned restart, so that workers can keep their jobs (rule 1.24)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from anvilmq_broker.domain.messages.maintenance import StoreRestartGraces

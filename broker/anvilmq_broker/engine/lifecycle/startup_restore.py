@@ -4,8 +4,6 @@ A child process does the work. The S3 client needs about 30 MiB, which the engin
 keep for as long as it runs.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

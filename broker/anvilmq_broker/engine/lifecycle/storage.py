@@ -1,7 +1,5 @@
 """Handles the storage RPCs and maintenance mode (rule 8.3)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

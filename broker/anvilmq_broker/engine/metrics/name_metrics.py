@@ -2,8 +2,6 @@
 applications generate them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 

@@ -4,8 +4,6 @@ The history samples cumulative counters before the first commit of each minute. 
 work per job and needs no timer.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import deque

@@ -3,8 +3,6 @@
 The queues without one share `_other`, where any queue's worker hides the lack of another's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

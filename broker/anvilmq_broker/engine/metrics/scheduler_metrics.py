@@ -1,7 +1,5 @@
 """Metrics for each scheduler's run results, blocked jobs, waiting approvals and waiting runs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 from typing import Final, TypeGuard

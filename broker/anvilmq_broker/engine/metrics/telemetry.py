@@ -1,7 +1,5 @@
 """All of the engine's metrics and log events."""
 
-from __future__ import annotations
-
 import math
 import traceback
 from collections import defaultdict

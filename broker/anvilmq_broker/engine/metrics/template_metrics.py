@@ -1,7 +1,5 @@
 """Metrics for the runs of each flow template. The number of labelled templates is limited."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker import metrics

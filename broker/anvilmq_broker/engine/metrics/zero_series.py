@@ -4,8 +4,6 @@ Prometheus treats a missing series as unknown. Without the zeros, an alert on `a
 would never fire, and `increase()` would miss the first failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the jobs that expire or stop being parked, without keeping a timer for each."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.messages.common import JobRef

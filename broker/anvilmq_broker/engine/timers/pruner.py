@@ -6,8 +6,6 @@ a full pass that has been earned does not wait. Pruning therefore keeps up with 
 long a pass takes. The store limits a pass by its bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

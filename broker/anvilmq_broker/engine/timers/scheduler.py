@@ -3,8 +3,6 @@
 This module only handles timing. The store decides which jobs to create when it executes FireDue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

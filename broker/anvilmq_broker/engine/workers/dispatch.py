@@ -8,8 +8,6 @@ A slot is a worker's capacity for one job. Its handle is an integer that identif
 it belongs to.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final

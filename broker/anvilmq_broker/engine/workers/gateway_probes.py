@@ -3,8 +3,6 @@
 A frozen gateway stays connected, but holds back its workers' renewals and results.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -6,8 +6,6 @@ have ended, and the reservation ends with the suspect. Both waits are limited, b
 for hours or wait for another one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

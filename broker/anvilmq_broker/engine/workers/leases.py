@@ -7,8 +7,6 @@ leases move to later buckets.
 All times are on the monotonic clock, so changing the date does not affect them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import Final

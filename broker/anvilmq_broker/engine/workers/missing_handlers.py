@@ -7,8 +7,6 @@ therefore handed over as soon as the busy worker has room.
 Nothing here is stored, so every worker gets another try after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from operator import attrgetter
 from typing import Final

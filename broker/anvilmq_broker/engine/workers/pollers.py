@@ -4,8 +4,6 @@ Such a worker serves the queues of a claim for a minute after it last claimed, r
 their jobs, and for as long as it holds one of those jobs (rule 1.25). Nothing here is stored.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -4,8 +4,6 @@ This module neither writes nor sends. Changes that must be stored are returned a
 messages for workers are added to `PendingNotices` to be sent after the commit.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator

@@ -2,8 +2,6 @@
 in failures.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

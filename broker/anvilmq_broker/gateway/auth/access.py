@@ -3,8 +3,6 @@
 Every RPC needs an entry. A test compares the table with the protobuf descriptors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final

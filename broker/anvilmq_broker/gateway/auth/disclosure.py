@@ -1,7 +1,5 @@
 """Adapts the engine's errors to the caller, whose token the engine does not know."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection

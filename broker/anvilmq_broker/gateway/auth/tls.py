@@ -1,7 +1,5 @@
 """TLS credentials that reload when their files change, so that a renewal needs no restart."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Bearer token authentication, and the tokens file that grants each token its scopes."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Mapping, Sequence

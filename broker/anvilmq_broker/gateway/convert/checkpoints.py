@@ -1,7 +1,5 @@
 """Conversion of checkpoints, waits and signals."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Conversions shared by all subjects: job IDs, enums and the default content type."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Conversion of a request's confirmation."""
 
-from __future__ import annotations
-
 from typing import Literal, Protocol
 
 from anvilmq_broker.domain.messages.common import Confirmation

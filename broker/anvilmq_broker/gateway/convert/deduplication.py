@@ -1,7 +1,5 @@
 """Conversion of a job's deduplication option."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.messages.deduplication import (

@@ -4,8 +4,6 @@
 Digests are stored, so their encoding must not change between releases.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from functools import cache

@@ -1,7 +1,5 @@
 """Conversion of events, event filters and cursors."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from typing import Final

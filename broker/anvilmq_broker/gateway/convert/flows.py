@@ -1,7 +1,5 @@
 """Conversion between protobuf flow trees and the flat, pre-order node lists of the engine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Conversion of graphs and their steps."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
 

@@ -1,7 +1,5 @@
 """Conversion of groups."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.groups import GroupRecord
 from anvilmq_broker.gateway.convert.common import format_job_id
 from anvilmq_broker.gateway.convert.jobs import wait_message

@@ -1,7 +1,5 @@
 """Conversion of the JobSpec messages that describe new jobs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

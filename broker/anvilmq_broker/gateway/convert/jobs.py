@@ -1,7 +1,5 @@
 """Conversion of stored jobs and job filters."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain import ids

@@ -1,7 +1,5 @@
 """Conversion of job policies: attempts, backoff, timeouts and retention."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Conversion of queues and their settings."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any, Final
 

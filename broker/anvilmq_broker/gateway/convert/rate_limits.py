@@ -1,7 +1,5 @@
 """Conversion of the rate limits of queues and groups."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.queues import rate_limit

@@ -1,7 +1,5 @@
 """Conversion of idempotency receipts."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.flows.template import RUN_KEY_PREFIX
 from anvilmq_broker.domain.messages.receipts import ReceiptRecord
 from anvilmq_broker.domain.queues.receipt import DIGEST_BYTES

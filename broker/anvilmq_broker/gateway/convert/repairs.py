@@ -1,7 +1,5 @@
 """Converts the state of a repair to its protobuf message."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.repairs import Repair
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_proto.v1 import types_pb2

@@ -1,7 +1,5 @@
 """Conversion of job progress and log lines. A `target` replaces the lease in the message."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.attempts import LogLine, Report
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.queues.retention import LOG_LINES_KEPT

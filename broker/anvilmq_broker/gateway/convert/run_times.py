@@ -1,7 +1,5 @@
 """Conversion of the time that a template's run is for."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.errors import Rejection

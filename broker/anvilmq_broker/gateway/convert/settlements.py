@@ -1,7 +1,5 @@
 """Parsing of leases and settlements."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_broker.domain import ids

@@ -1,7 +1,5 @@
 """Conversion of flow templates and their parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

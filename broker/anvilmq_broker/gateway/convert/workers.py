@@ -1,7 +1,5 @@
 """Conversion of worker identities and pools."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.messages.attempts import WorkerIdentity
 from anvilmq_broker.domain.messages.workers import HandlerLimits, Pool, WorkerRecord

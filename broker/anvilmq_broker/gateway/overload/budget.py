@@ -1,7 +1,5 @@
 """Limits the total size of the unary requests that a gateway is processing."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.gateway.errors import low_memory, overloaded

@@ -2,8 +2,6 @@
 telling the gateway.
 """
 
-from __future__ import annotations
-
 import math
 import resource
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Groups concurrent unary calls, so that they share one write to the engine and one commit."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final

@@ -5,8 +5,6 @@ limit could expand to gigabytes before its lists are validated. The protobuf lib
 for this.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import cache
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ A slot is permission to transfer one message. RPCs are divided by type into lane
 read slots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Limits how many messages of unknown size are being transferred at once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds the sockets of client connections, which gRPC does not expose. This works only on Linux."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import socket

@@ -1,7 +1,5 @@
 """Counts the open calls and unread responses of each client connection, and limits their totals."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Collection

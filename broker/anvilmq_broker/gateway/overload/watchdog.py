@@ -1,7 +1,5 @@
 """Enforces a gateway's memory limit, including the buffers that gRPC fills on its own threads."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Handlers for ListApprovals and DecideApproval."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.approvals import (
     DEFAULT_REJECT_REASON,
     Approval,

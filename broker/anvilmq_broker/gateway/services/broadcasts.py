@@ -1,7 +1,5 @@
 """Handlers of the RPCs that carry commands to workers, and reports from them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each call sends the engine a series of short commands, so other clients are served between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 

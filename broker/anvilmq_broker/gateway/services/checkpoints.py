@@ -1,7 +1,5 @@
 """Handlers for SaveSteps and SignalJob. The Work stream reuses the batch parsing."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_broker.domain import ids

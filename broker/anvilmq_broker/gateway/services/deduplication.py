@@ -1,7 +1,5 @@
 """QueueService handlers for deduplication IDs."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.deduplication import (
     GetDeduplication,
     ReleasedDeduplication,

@@ -5,8 +5,6 @@ queues, and a write that would affect such a node is rejected. The results of a 
 its input, so they are readable in any queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any, Final

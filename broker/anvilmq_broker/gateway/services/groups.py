@@ -1,7 +1,5 @@
 """The QueueService handlers that manage groups."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq_broker.domain.messages import groups as messages

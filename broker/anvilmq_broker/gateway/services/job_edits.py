@@ -1,7 +1,5 @@
 """Handlers for UpdateJob, PromoteJob and RedriveJob."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain import ids

@@ -1,7 +1,5 @@
 """The QueueService handler that combines the reads which a monitoring page needs."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

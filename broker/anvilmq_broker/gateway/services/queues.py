@@ -1,7 +1,5 @@
 """QueueService handlers for settings, pauses, limits and metrics."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """ReceiptService handlers. A receipt records which job holds an idempotency key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq_broker.domain.messages.receipts import (

@@ -1,7 +1,5 @@
 """Handlers for the RPCs that retry one job or one flow, and for their dry run."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.flows import (
     DoneSteps,
     PlannedRetry,

@@ -1,7 +1,5 @@
 """Handlers of SystemService's RPCs for the records of FlowRuns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

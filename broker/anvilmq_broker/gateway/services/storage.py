@@ -1,7 +1,5 @@
 """Handlers of SystemService's storage RPCs. Only the broker's settings decide where backups go."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """SystemService handlers."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict
 
 from anvilmq_broker.domain.messages.maintenance import GetInfo, Info

@@ -1,7 +1,5 @@
 """FlowTemplateService handlers. The caller must be authorized for all of a template's queues."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.templates import (
     DeletedTemplate,

@@ -1,7 +1,5 @@
 """Handlers of the unary WorkerService RPCs. The Work stream reuses their batch parsing."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 
 import msgspec

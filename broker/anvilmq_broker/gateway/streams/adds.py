@@ -1,7 +1,5 @@
 """The AddJobStream RPC, which forwards batches as they arrive and responds in request order."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Final

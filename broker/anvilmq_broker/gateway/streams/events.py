@@ -4,8 +4,6 @@ The next page is read only after the previous one has been written. A slow clien
 one page in memory, and falls behind in the stored log.
 """
 
-from __future__ import annotations
-
 import math
 
 from google.protobuf.message import DecodeError

@@ -1,7 +1,5 @@
 """Buffers the outgoing messages of a worker session and packs them into frames."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Each attempt may send ten reports per second. Further reports are merged, keepin
 progress and log lines, and are forwarded when the next one-second window starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -5,8 +5,6 @@ task sends deliveries and responses. The session ends when the stream closes, wh
 it, or when the worker sends nothing for three ping intervals.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

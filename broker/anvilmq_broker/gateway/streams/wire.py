@@ -1,7 +1,5 @@
 """The transport interface of a streaming call, implemented for gRPC and the in-process broker."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

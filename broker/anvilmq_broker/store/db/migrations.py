@@ -7,8 +7,6 @@ All pending migrations share one transaction. Releases open only their own schem
 so data that stopped halfway through a faulty upgrade would be of no use to either release.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The interface for copying whole tables between databases."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 

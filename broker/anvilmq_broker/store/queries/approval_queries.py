@@ -1,7 +1,5 @@
 """Finds waiting approvals through their own index, so that other jobs and flows cost nothing."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache as cache_results

@@ -3,8 +3,6 @@
 Conflicts that depend on stored data are detected by the handlers, which return `protocol.BLOCKED`.
 """
 
-from __future__ import annotations
-
 from anvilmq_broker.domain import costs
 from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.domain.messages.adding import AddJobs

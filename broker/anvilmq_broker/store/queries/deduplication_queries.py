@@ -1,7 +1,5 @@
 """Queries about deduplication IDs."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.deduplication import (

@@ -1,7 +1,5 @@
 """Finds the names of templates, and the job names that schedulers and templates will use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

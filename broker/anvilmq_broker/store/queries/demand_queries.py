@@ -4,8 +4,6 @@ The stored count of waiting jobs cannot be used. It includes jobs that their gro
 omits delayed jobs that have become due.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads the event log in bounded pages (rule 1.13)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

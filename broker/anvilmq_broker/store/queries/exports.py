@@ -1,7 +1,5 @@
 """Exports all stored data in a form that tests can compare between databases."""
 
-from __future__ import annotations
-
 from operator import itemgetter
 
 import msgspec

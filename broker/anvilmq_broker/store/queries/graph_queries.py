@@ -1,7 +1,5 @@
 """Explains why a graph is holding one of its nodes, and names the items of its loops."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lists groups and explains what blocks them."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate, takewhile

@@ -1,7 +1,5 @@
 """Queries about a single job."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -14,8 +14,6 @@ The heaps return their smallest item first. A descending scan therefore negates 
 key that it reads, which reverses their order, and negates them again for the caller and for SQL.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

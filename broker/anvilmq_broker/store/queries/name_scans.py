@@ -1,7 +1,5 @@
 """Reads schedulers or templates in the order of their names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from anvilmq_broker.store import schema

@@ -1,7 +1,5 @@
 """Queries about queues."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable

@@ -5,8 +5,6 @@ has both orders. If a range of due times or a priority has few jobs, the listing
 numbers and sorts them. If it has many, or nearly all, the listing scans by number as usual.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.messages.jobs import JobFilter

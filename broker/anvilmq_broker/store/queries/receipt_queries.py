@@ -1,7 +1,5 @@
 """Queries about idempotency receipts."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.common import JobRef

@@ -1,7 +1,5 @@
 """Summarizes the jobs that have recently failed in each queue."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 

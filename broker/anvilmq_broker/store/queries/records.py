@@ -1,7 +1,5 @@
 """Loads a committed job and its related rows."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable
 from itertools import accumulate

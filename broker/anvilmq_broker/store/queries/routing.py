@@ -1,7 +1,5 @@
 """Routes each query to the function that executes it."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.commands import Query, QueryResult
 from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.approvals import ListApprovals

@@ -2,8 +2,6 @@
 queues.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from operator import attrgetter, itemgetter

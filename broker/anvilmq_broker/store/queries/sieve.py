@@ -4,8 +4,6 @@ The sieve applies the filter's search. For its name, worker, error and labels, t
 out jobs that cannot match, and `filters.matches` decides on the others.
 """
 
-from __future__ import annotations
-
 from typing import Final, TypedDict
 
 from anvilmq_broker.domain import search

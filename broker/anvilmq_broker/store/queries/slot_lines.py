@@ -1,7 +1,5 @@
 """Finds the run that has waited longest for a concurrency slot in each queue."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Adds the decisions of approvals, and the states of a loop's items, to the tree of a graph."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Counts the stored rows for GetStorageInfo."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Queries about flow templates."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

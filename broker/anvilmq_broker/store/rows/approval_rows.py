@@ -1,7 +1,5 @@
 """Stores the decisions of approvals."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

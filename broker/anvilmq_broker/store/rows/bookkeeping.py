@@ -5,8 +5,6 @@ therefore stores them in the row that it appends to `events`, and every so often
 them into their tables. The rows from `engine.next_event` onward have yet to be folded.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Reads and writes the checkpoints of jobs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from operator import attrgetter

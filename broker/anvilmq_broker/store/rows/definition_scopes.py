@@ -4,8 +4,6 @@ The queues of a definition can change, so they are checked in the same transacti
 `allowed` holds the caller's queue patterns, or None if the caller is authorized for every queue.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.errors import Rejection

@@ -1,7 +1,5 @@
 """Reads how schedulers depend on each other, for edits and plans (rule 6.23)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

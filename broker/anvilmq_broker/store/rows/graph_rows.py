@@ -1,7 +1,5 @@
 """Stores the steps of graphs, and loads their definitions and outcomes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final

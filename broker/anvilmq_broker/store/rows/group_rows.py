@@ -1,7 +1,5 @@
 """Loads groups from their rows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

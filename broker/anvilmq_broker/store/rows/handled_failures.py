@@ -1,7 +1,5 @@
 """Finds the failures that their workflows have handled (rule 9.9)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq_broker.domain.messages.checkpoints import Status

@@ -15,8 +15,6 @@ default. This loses nothing as long as the column and the field have equivalent 
 booleans share the `traits` column, which `job_flags` packs and `to_job` unpacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from operator import attrgetter

@@ -4,8 +4,6 @@ A job has lapsed if it is stored only for its graph, its scheduler's latest runs
 an old failure. Retention would otherwise have removed it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from anvilmq_broker.domain.messages.common import JobRef

@@ -1,7 +1,5 @@
 """Reads and changes the list of old failures, and the record of those that were deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ After an edit, that tick can be one of an earlier schedule. The timeline supplie
 because a tick has no record while it is due, during a suspension or after it has expired.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Reads and writes the settings, pauses and owners (`QueueControls`) in the `queues` table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

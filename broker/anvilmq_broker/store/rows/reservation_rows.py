@@ -1,7 +1,5 @@
 """Loads and saves the reservations of deduplication IDs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from anvilmq_broker.domain.messages.common import JobRef

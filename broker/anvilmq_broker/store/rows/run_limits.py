@@ -1,7 +1,5 @@
 """Compares runs with the current concurrency settings of their templates (rule 9.14)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache, partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Loads and saves the records of FlowRuns (rule 8.8)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from anvilmq_broker.domain.messages.common import JobRef

@@ -15,8 +15,6 @@ A caller may pass jobs that are not runs of templates. Every write is limited to
 `templates_of_roots` returns, so they change nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq_broker.domain import ids

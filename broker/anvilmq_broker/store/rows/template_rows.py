@@ -1,7 +1,5 @@
 """Loads and saves flow templates."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@
 A revision is copied only when its template changes, and is deleted when its last graph ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

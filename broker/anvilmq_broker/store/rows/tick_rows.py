@@ -1,7 +1,5 @@
 """Loads and saves the records of ticks, with their daily counts and the sizes of histories."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The row that keeps two copies of the same data from serving after a migration between stores."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Plans and executes the changes to a Broker's objects."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

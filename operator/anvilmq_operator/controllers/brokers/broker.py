@@ -1,7 +1,5 @@
 """Controller for Broker resources."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_operator import model

@@ -1,7 +1,5 @@
 """Posts Events for changes to a Broker's volume, connections, leader, store, data and image."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the problems that stall a Broker."""
 
-from __future__ import annotations
-
 from anvilmq import errors
 from anvilmq.rpc.connection import versions
 from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation

@@ -1,7 +1,5 @@
 """Creates a Broker in a namespace that needs one, unless that would replace a user's settings."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_operator import conditions, model

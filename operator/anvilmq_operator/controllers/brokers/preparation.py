@@ -1,7 +1,5 @@
 """Advances a Broker's restore and upgrade, which decide its image and defaults."""
 
-from __future__ import annotations
-
 import msgspec
 
 from anvilmq_operator import model

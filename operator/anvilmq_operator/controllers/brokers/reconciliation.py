@@ -1,7 +1,5 @@
 """The state that the steps of a Broker's reconciliation share."""
 
-from __future__ import annotations
-
 import secrets
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Writes a Broker's status, and schedules its next reconciliation."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_operator import conditions, model

@@ -1,7 +1,5 @@
 """Executes a Broker's requested restore, and follows the identity of its database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

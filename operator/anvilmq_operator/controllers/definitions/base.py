@@ -1,7 +1,5 @@
 """The steps of a definition's reconciliation that depend on its kind."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 

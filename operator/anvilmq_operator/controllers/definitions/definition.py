@@ -1,7 +1,5 @@
 """Controller for JobScheduler, FlowTemplate and Queue resources."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq import errors

@@ -4,8 +4,6 @@ The database and the cluster go back in time separately, so a missing resource p
 The same holds for the schedulers and templates of a database that has outlived its Broker.
 """
 
-from __future__ import annotations
-
 from anvilmq.admin import Admin
 from anvilmq_operator.controllers.context import Context
 from anvilmq_proto.v1 import system_service_pb2 as pb

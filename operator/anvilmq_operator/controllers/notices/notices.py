@@ -2,8 +2,6 @@
 delays nothing else.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict

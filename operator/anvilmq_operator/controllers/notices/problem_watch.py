@@ -1,7 +1,5 @@
 """Follows the list of one broker's problems, for the notices about work that has no resource."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Final

@@ -7,8 +7,6 @@ A placeholder is a renamed copy of a removed handler, and never runs. It stays i
 keep the runner's permissions for active runs, or to record that jobs must still be cancelled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

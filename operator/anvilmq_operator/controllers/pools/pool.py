@@ -1,7 +1,5 @@
 """Reconciles WorkerPools, and polls the brokers for their demand."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from typing import Any, Final

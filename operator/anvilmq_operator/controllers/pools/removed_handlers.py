@@ -1,7 +1,5 @@
 """Cancels the jobs of a removed pod or HTTP handler, and fails the flows that needed it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The reconciliation steps that apply only to Queues."""
 
-from __future__ import annotations
-
 from anvilmq.admin import Admin
 from anvilmq_operator import definitions
 from anvilmq_operator.controllers.context import Context

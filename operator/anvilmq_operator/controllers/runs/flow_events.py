@@ -4,8 +4,6 @@ A stream that fails is opened again after the next poll. It then reports all of 
 it may have missed events.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

@@ -5,8 +5,6 @@ Successful runs accumulate, so one is checked only when it is first seen, when a
 it was retried, and after a restore.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -4,8 +4,6 @@
 FlowRun has changed. Kept records accumulate indefinitely, so they are only looked up by name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final

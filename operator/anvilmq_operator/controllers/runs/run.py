@@ -1,7 +1,5 @@
 """Controller for FlowRun resources."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

@@ -2,8 +2,6 @@
 keeps that order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Keeps a new JobScheduler from firing beside the CronJob that it was imported from."""
 
-from __future__ import annotations
-
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube
 from anvilmq_operator.controllers.context import CRONJOBS, Context

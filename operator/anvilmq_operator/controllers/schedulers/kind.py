@@ -1,7 +1,5 @@
 """The reconciliation steps that apply only to JobSchedulers."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq import errors

@@ -1,7 +1,5 @@
 """Posts the broker's warnings about ticks that an edit changes, or a trigger may repeat."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from anvilmq_operator import model

@@ -1,7 +1,5 @@
 """Starts one run of a JobScheduler for each new value of its trigger annotation."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The reconciliation steps that apply only to FlowTemplates."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Each revision is stored as a ControllerRevision, which users with Kubernetes' ed
 cannot modify. The broker records which revision each run uses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Follows every runner's part in an upgrade, and tells each pool which release to use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

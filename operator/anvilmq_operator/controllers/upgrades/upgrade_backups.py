@@ -4,8 +4,6 @@ Each backup is a separate item in the operator's work queue, so it does not dela
 reconciliations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

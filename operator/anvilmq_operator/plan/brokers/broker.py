@@ -1,7 +1,5 @@
 """Plans the changes to a Broker's Kubernetes objects."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Computes a Broker's status."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Notices that a broker serves a different database, and builds the DataIntact condition."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Derives the leader and the DatabaseAvailable condition from the state of the replicas."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

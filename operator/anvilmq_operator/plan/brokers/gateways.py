@@ -5,8 +5,6 @@ annotation on the headless Service tells them apart, because it is created befor
 and outlives its replacements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

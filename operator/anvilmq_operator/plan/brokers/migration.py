@@ -6,8 +6,6 @@ operator restarts or the Broker is recreated. The command is safe to repeat, and
 most one store can serve.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Recognizes a broker that a ResourceQuota has left with no pod at all."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Each phase is saved before the operator acts on it, so a restarted operator continues where it was.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Decides when the operator issues or renews the certificate of a Broker's gRPC port."""
 
-from __future__ import annotations
-
 from anvilmq_operator import certificates
 from anvilmq_operator.model import Storage, Tls
 from anvilmq_operator.plan.brokers.broker import Manifest, Observed

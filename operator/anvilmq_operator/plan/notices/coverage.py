@@ -1,7 +1,5 @@
 """Decides which of a broker's problems the notices about resources already report."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Its text has only names from manifests, reasons, IDs and dates, so a job or a se
 mention or a link.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -6,8 +6,6 @@ have already reported. A problem that *must settle* is often brief, so it is rep
 has lasted for some time.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 from enum import Enum, auto

@@ -6,8 +6,6 @@ gives the same changes after a restart of the operator. Each failure has a uniqu
 reported twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Interprets an attempt's Kubernetes Job and pods, and decides if the broker still needs them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

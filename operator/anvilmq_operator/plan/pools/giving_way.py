@@ -1,7 +1,5 @@
 """Decides which workers of a pool give their share of a quota to a broker that has no pod."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

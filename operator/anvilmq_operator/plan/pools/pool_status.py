@@ -1,7 +1,5 @@
 """Builds a WorkerPool's status from its Deployment and pods."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Decides how many replicas a WorkerPool needs."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -1,7 +1,5 @@
 """Reads a FlowRun's recreate policy, and says whether the broker can honour it (rule 8.8)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_manifests import recreate_policy

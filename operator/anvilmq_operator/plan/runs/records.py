@@ -4,8 +4,6 @@ The record lets a recreated FlowRun continue where the original stopped, althoug
 and an empty status.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Decides when to submit or expire a FlowRun, and computes its status."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 import msgspec

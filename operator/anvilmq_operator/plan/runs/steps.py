@@ -1,7 +1,5 @@
 """Describes the steps of a graph in the status of a FlowRun."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

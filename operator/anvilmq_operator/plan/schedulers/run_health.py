@@ -2,8 +2,6 @@
 block a deployment.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from anvilmq_monitoring.health import OLD_QUEUE_ADVICE

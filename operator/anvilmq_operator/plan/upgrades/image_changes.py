@@ -1,7 +1,5 @@
 """Keeps `status.imageChanges`, which records the backup before each change of a Broker's image."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

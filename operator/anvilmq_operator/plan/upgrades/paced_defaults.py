@@ -4,8 +4,6 @@ A broker's workload records the values that it was rendered from. A field is *he
 value differs from the operator's, and taking the operator's would change the pod.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final

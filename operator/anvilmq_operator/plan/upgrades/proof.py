@@ -5,8 +5,6 @@ nothing about the default one, even if it gets a new image in the same turn. Eac
 therefore proven separately, and is identified by a *mark* of the form FIELD=VALUE.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

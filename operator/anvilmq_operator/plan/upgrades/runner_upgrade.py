@@ -6,8 +6,6 @@ previous release, and the others keep theirs.
 Annotations on the Deployments hold all of this state.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final

@@ -11,8 +11,6 @@ because it is paused. A *bystander* is an absent or unhealthy Broker. Upgrading 
 not show whether the image works, so bystanders get the image without a turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import StrEnum
 

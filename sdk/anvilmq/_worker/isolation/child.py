@@ -1,7 +1,5 @@
 """The entry point of a child process, which runs one attempt at a time in its main thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

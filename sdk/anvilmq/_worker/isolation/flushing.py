@@ -1,7 +1,5 @@
 """Lets middleware save its buffered data before a child process can be killed."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds the import path of a worker's app, and imports the app again in a child process."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The messages that a worker and its child processes exchange over a private socket pair."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from anvilmq._jobs.attempts import Cause

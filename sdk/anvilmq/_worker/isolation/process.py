@@ -1,7 +1,5 @@
 """The worker's handle to one child process. Methods block, and only `kill` is thread-safe."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

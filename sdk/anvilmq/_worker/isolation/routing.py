@@ -1,7 +1,5 @@
 """Decides which jobs run in child processes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 

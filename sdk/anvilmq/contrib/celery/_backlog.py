@@ -4,8 +4,6 @@ A task is postponed when a worker returns it to the broker because of its rate l
 stores it as a delayed job, but Celery expects it to count as waiting.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from itertools import batched

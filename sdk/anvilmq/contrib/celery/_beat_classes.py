@@ -1,7 +1,5 @@
 """Decides whether schedulers can replace the class that `beat_scheduler` names."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from celery import beat

@@ -1,7 +1,5 @@
 """The bootstep that runs an SDK worker on the I/O thread for as long as Celery's consumer runs."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -1,7 +1,5 @@
 """Checks an app's settings before a worker starts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

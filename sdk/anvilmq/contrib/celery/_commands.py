@@ -2,8 +2,6 @@
 schedulers' work.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Maps Celery's broker settings to a shared `Anvil` app."""
 
-from __future__ import annotations
-
 import contextvars
 import functools
 import importlib

@@ -5,8 +5,6 @@ The process that sends a command does some of the workers' work itself. It store
 delayed tasks, and builds replies on behalf of the workers that a broadcast cannot reach.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import uuid

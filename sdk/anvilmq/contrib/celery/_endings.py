@@ -2,8 +2,6 @@
 Celery learns of them.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Collection

@@ -6,8 +6,6 @@ here is the payload's `started` flag, which is stored before the task enters the
 arrives with the flag set, an earlier run of its task was interrupted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

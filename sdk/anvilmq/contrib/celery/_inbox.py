@@ -1,7 +1,5 @@
 """Passes calls from the SDK's I/O thread to the thread that runs kombu's loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import selectors

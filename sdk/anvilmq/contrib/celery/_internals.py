@@ -4,8 +4,6 @@ worker starts.
 
 # ruff: noqa: SLF001
 
-from __future__ import annotations
-
 import inspect
 import math
 import operator

@@ -1,7 +1,5 @@
 """Converts between Celery's task messages and the payloads of jobs."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import math

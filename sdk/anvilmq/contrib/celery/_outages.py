@@ -5,8 +5,6 @@ time limit wait only for a planned restart. A task's retry and successors always
 the app's timeout, because Celery fails the task permanently if it cannot publish them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import math

@@ -2,8 +2,6 @@
 its pool.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sys

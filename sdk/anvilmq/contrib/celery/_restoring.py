@@ -9,8 +9,6 @@ kinds of scheduler are left alone:
   are still up, and they must not undo its changes.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Collection

@@ -12,8 +12,6 @@ new workers overlap during a deployment. These rules allow for that:
 - Two apps can have the same name. Each changes a scheduler only if it has its queue or its task.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

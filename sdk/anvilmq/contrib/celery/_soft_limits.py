@@ -4,8 +4,6 @@ The exception would fail the task, or make Celery drop its retry or successor. O
 pool has soft limits, and it delivers them as a signal to the task's process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -4,8 +4,6 @@ Such a process inherits nothing from the worker, which therefore adds this modul
 `include`. Each task's request then says where the worker's state is.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from typing import Any

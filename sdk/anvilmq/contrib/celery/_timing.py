@@ -1,7 +1,5 @@
 """Translates Celery's schedules into the timing of schedulers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from datetime import UTC, datetime, timedelta

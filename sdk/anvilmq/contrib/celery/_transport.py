@@ -2,8 +2,6 @@
 it.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable, Collection, Sequence

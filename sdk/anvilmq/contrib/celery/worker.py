@@ -1,7 +1,5 @@
 """Starts Celery's own worker with the options of `anvilmq worker celery`."""
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import re

@@ -3,8 +3,6 @@
 Add it to `INSTALLED_APPS`, and run `migrate`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Unpack

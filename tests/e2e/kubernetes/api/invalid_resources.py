@@ -1,7 +1,5 @@
 """Resources that the API server must reject, each with a part of its message."""
 
-from __future__ import annotations
-
 from tests.e2e.kubernetes.api.valid_resources import (
     CLAIM,
     FLOW,

@@ -1,7 +1,5 @@
 """Applying a resource is idempotent, and `kubectl explain` documents it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Render the chart with each values file in its ci directory."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

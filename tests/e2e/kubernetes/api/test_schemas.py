@@ -3,8 +3,6 @@
 The tests validate with Helm, which uses the same JSON Schema library as kubeconform.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final

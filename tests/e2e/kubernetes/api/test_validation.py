@@ -1,7 +1,5 @@
 """Valid and invalid examples for each validation rule in the CRDs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Resources that the API server must accept."""
 
-from __future__ import annotations
-
 from tests.e2e.kubernetes.resources import (
     broker,
     job,

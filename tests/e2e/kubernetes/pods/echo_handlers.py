@@ -1,7 +1,5 @@
 """Handlers for the example FlowTemplate that return their arguments."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from anvilmq import Anvil, Job

@@ -6,8 +6,6 @@ load.py finals LABEL    Wait for the jobs to finish.
                         Print "final PAYLOAD JOB STATE ATTEMPT MAX_ATTEMPTS STALLED".
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Handlers for the example FlowTemplate that log their completion, and fail or block on request."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any, Final

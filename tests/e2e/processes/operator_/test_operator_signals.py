@@ -1,7 +1,5 @@
 """Stopping the operator before it has started watching resources."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A database that was corrupted after a crash stops the broker, and can be salvaged."""
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

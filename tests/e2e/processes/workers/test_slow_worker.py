@@ -1,7 +1,5 @@
 """Backpressure on a worker that grants credit but never reads its jobs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

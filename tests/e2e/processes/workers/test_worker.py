@@ -1,7 +1,5 @@
 """How a worker process handles signals, being paused, and a gateway crash."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Iterator

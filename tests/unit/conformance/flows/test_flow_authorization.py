@@ -1,7 +1,5 @@
 """Access to a flow by a token that is authorized for only some of its queues."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Retries and backoff for rejected volume expansions and unresponsive brokers."""
 
-from __future__ import annotations
-
 from anvilmq_operator.model import broker_key
 from tests.unit.operator_.builders import make_broker, make_claim
 from tests.unit.operator_.harness import OperatorHarness

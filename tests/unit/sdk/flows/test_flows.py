@@ -1,7 +1,5 @@
 """Adding, inspecting and merging flows."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

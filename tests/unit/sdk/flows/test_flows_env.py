@@ -1,7 +1,5 @@
 """Flows executed by a worker in the test environment."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Backfilling a schedule from Python."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, date, datetime, timedelta
 from typing import Any

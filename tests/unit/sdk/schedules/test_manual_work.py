@@ -1,7 +1,5 @@
 """Manual runs, marked ticks and moved schedules, from Python."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime
 
 import pytest

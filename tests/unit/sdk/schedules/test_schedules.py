@@ -1,7 +1,5 @@
 """Creating, listing, triggering and previewing schedulers."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from typing import Any

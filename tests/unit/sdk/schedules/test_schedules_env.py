@@ -1,7 +1,5 @@
 """Scheduled jobs executed by a worker in the test environment."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 

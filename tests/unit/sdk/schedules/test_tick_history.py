@@ -1,7 +1,5 @@
 """Reading a schedule's history from Python."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime
 
 import pytest

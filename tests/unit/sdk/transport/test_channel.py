@@ -1,7 +1,5 @@
 """Both gRPC transports, tested against a local server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime as dt

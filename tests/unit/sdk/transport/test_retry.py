@@ -1,7 +1,5 @@
 """Retry delays and backoff."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A worker's session on a real broker, with a listener that records its events."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Conversion of handler results and exceptions to settlements."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect

@@ -1,7 +1,5 @@
 """The worker's stream to the broker."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Worker startup, job execution, interrupts and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

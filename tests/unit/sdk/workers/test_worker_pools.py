@@ -1,7 +1,5 @@
 """Slots, credit and prefetching."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

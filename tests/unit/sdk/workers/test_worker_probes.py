@@ -1,7 +1,5 @@
 """Worker health probes, metrics, the watchdog and log fields."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each letter gets the chain of its failures, and the number of its failed job. Up
 its headers described that job. Up to schema 35, `failed_id` was missing.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

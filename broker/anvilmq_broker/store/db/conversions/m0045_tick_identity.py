@@ -3,8 +3,6 @@
 It needs each scheduler's times and time zone, which SQL lacks.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -4,8 +4,6 @@ A bucket spaced starts evenly, and knew only the latest. The record therefore as
 has been running at its full rate. It keeps that pace for one window, and never exceeds its limit.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Asks for the groups to be recomputed in which a suspended job may be blocking free places."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

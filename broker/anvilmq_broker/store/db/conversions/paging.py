@@ -1,7 +1,5 @@
 """Reads a table of any size with bounded memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from anvilmq_broker.store.db.protocol import Database, Row

@@ -3,8 +3,6 @@
 The format is described at https://www.sqlite.org/fileformat.html#the_write_ahead_log.
 """
 
-from __future__ import annotations
-
 import shutil
 import struct
 from functools import partial

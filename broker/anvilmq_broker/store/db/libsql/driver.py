@@ -1,7 +1,5 @@
 """The connection that uses the libsql package. DESIGN.md lists its workarounds for the driver."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Chooses between libsql and sqlite3, which share one file format."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

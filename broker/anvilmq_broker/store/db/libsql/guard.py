@@ -5,8 +5,6 @@ driver's locks, and acknowledged commits could be lost. An audit hook blocks suc
 happens.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checks the database for corruption in a child process, so that startup does not wait for it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

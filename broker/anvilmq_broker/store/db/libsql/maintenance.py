@@ -4,8 +4,6 @@ There is normally no other connection, so a PASSIVE checkpoint copies the whole 
 commit reuses the file from the beginning.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ A child exits with its parent. It inherits the directory lock, which keeps other
 it has finished.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -4,8 +4,6 @@ The directory contains `db/anvilmq.db` with its WAL, `database.made`, `broker.lo
 Only the driver may open files under `db/`; see the `guard` module.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

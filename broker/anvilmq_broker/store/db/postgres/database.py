@@ -1,7 +1,5 @@
 """The database that is stored in a PostgreSQL schema."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -7,8 +7,6 @@ engine/FAILOVER.md for the whole protocol.
 
 # ruff: noqa: S608 - statements interpolate only constants, integers and quoted literals
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 Integers use the text format. Strings and blobs use the binary format, which needs no escaping.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from itertools import chain

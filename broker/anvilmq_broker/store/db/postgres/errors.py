@@ -1,7 +1,5 @@
 """Translates PostgreSQL errors to StoreError, without exposing payloads."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

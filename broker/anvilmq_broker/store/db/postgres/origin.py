@@ -4,8 +4,6 @@ A dump contains a record of where its tables were. Restoring it creates new tabl
 longer matches.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Sends several statements to PostgreSQL in one round trip, using libpq's pipeline mode."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import Sequence
 from typing import Final

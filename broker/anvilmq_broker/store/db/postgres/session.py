@@ -1,7 +1,5 @@
 """Opens a PostgreSQL session and checks the server's suitability, without exposing the password."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from contextlib import suppress

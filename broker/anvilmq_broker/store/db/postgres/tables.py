@@ -1,7 +1,5 @@
 """Reads and writes whole PostgreSQL tables with COPY."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Tunes and monitors PostgreSQL's vacuum, and keeps planner statistics current."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.metrics import Gauge, Snapshot

@@ -1,7 +1,5 @@
 """Encodes and validates arguments so that SQLite stores them unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Final

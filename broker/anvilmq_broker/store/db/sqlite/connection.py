@@ -1,7 +1,5 @@
 """The connection behavior and error translation that sqlite3 and libsql share."""
 
-from __future__ import annotations
-
 import ctypes
 import re
 from abc import ABC, abstractmethod

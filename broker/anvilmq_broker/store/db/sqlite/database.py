@@ -1,7 +1,5 @@
 """Runs named statements on a SQLite or libSQL connection."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """The in-memory database."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import weakref

@@ -1,7 +1,5 @@
 """The connection that uses the standard library's sqlite3 module."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing

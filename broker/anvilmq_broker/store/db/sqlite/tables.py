@@ -1,7 +1,5 @@
 """Discovers, reads and writes whole SQLite tables."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Sequence
 from graphlib import TopologicalSorter
 from itertools import chain, islice

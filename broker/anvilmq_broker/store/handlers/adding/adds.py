@@ -1,7 +1,5 @@
 """Executes AddJobs commands, with deduplication (rule 2.3) if any of their jobs asks for it."""
 
-from __future__ import annotations
-
 from collections import ChainMap, Counter, defaultdict
 from collections.abc import Callable
 from functools import partial

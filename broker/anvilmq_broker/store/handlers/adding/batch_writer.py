@@ -1,7 +1,5 @@
 """Validates batches without deduplication, and writes their rows with a few bulk statements."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

@@ -1,7 +1,5 @@
 """Decides which job holds a custom ID (rule 1.17)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Writes the rows of new jobs with few statements, which bind each shared value only once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

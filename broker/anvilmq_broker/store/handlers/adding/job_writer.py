@@ -1,7 +1,5 @@
 """Creates jobs for adds, flows and scheduled runs, and writes their rows in bulk."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

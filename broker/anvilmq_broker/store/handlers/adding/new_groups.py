@@ -4,8 +4,6 @@ queue.
 While workers keep up, most groups are empty when their next job arrives.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from anvilmq_broker.domain.messages.adding import AddJobs

@@ -1,7 +1,5 @@
 """Validates and counts the nodes that are about to join a flow."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

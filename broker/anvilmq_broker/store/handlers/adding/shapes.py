@@ -3,8 +3,6 @@
 A *shape* is such a set of options. A job whose options are unique is a shape with one job.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from operator import attrgetter, itemgetter

@@ -1,7 +1,5 @@
 """Retries, redrives, promotes, cancels or deletes one batch of the jobs that match a filter."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

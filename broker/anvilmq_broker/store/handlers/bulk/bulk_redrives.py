@@ -3,8 +3,6 @@
 A dry run redrives them too, and then undoes it, so it reports the same warnings and refusals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

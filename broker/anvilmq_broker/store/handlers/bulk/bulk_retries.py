@@ -3,8 +3,6 @@
 A dry run builds the same plans as the retry, and only leaves out applying them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import takewhile
 from typing import Final

@@ -1,7 +1,5 @@
 """Selects the next batch of jobs for a bulk action."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ groups and settings go last. If a concurrent change causes a rejection during th
 queue is resumed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Fails a job whose processing raised an unexpected error, so that the other jobs can continue."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 This only lists them in `kept_runs`. A pruning pass pins their jobs when they expire.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -5,8 +5,6 @@ letter *waits* in `waiting_letters`, without it. Deleting the job then adds the 
 the space that the deletion frees.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 

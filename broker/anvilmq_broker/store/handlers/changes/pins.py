@@ -1,7 +1,5 @@
 """Tracks pinned jobs, which outlive their retention for a parent, graph, halted group or slot."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq_broker.store import schema, sql

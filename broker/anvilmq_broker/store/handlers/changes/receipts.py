@@ -1,7 +1,5 @@
 """Looks up, expires and releases idempotency keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq_broker.domain import rejections

@@ -2,8 +2,6 @@
 (rule 2.3).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq_broker.domain.errors import Rejection

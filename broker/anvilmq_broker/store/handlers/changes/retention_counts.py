@@ -5,8 +5,6 @@ The jobs are deleted by the next batch, so that the calls that are waiting for t
 read them first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from anvilmq_broker.domain.jobs.job import Job

@@ -1,7 +1,5 @@
 """Saves job changes and propagates them to counts, events, receipts and parent jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq_broker.domain.flows import flow

@@ -1,7 +1,5 @@
 """Approves or rejects a step that waits for a signal (rule 9.7)."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from anvilmq_broker.domain import rejections

@@ -1,7 +1,5 @@
 """Updates and promotes jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

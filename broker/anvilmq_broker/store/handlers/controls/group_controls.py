@@ -1,7 +1,5 @@
 """Pauses, resumes and limits individual groups (rule 3.5)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Limits a deletion by the bytes that it writes and reads."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final

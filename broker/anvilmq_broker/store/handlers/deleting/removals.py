@@ -1,7 +1,5 @@
 """Deletes jobs on request."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Final
 

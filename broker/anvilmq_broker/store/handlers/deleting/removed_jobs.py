@@ -2,8 +2,6 @@
 (rule 1.13).
 """
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction

@@ -5,8 +5,6 @@ the `waiting_children` state, but a caller does not, because that state would le
 its group start. The caller is suspended instead, and `suspensions.wake_callers` wakes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from anvilmq_broker.domain.errors import Rejection

@@ -1,7 +1,5 @@
 """Discards saved failures, so that a retry repeats those steps and calls (rules 10.6 and 10.7)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

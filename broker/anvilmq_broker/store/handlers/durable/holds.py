@@ -1,7 +1,5 @@
 """Holds jobs until there is code that fits their checkpoints (rules 10.11 and 10.12)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

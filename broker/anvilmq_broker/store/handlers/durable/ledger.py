@@ -1,7 +1,5 @@
 """Adds checkpoints to jobs within their limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

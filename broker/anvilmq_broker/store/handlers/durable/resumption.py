@@ -1,7 +1,5 @@
 """Loads the checkpoints that a claim delivers with their jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ many messages, each with its own ID. The input and the handler's waits for it ar
 checkpoints of the job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

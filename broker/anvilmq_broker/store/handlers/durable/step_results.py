@@ -2,8 +2,6 @@
 10.7 to 10.10).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Suspends jobs and wakes them (rules 10.2 and 10.3)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

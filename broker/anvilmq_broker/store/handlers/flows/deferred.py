@@ -1,7 +1,5 @@
 """Executes the tasks that earlier commands left pending."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.long_calls import RunDeferred

@@ -1,7 +1,5 @@
 """Creates and loads flows."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Attaches subtrees to an existing job."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Validates and renders templates, outside the engine loop unless they are small."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Stores and removes the records of FlowRuns (rule 8.8)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.common import Done

@@ -1,7 +1,5 @@
 """Warns when the failure of an optional step skips a step whose dependents still run (rule 9.4)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from anvilmq_broker.domain.flows import graph, references, step_rules

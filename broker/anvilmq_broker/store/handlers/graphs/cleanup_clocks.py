@@ -6,8 +6,6 @@ wait for a slot. `note_waiter` then marks the flow. Each time that nodes of a ma
 `review` pauses or resumes its clocks. The mark is removed when no clean-up is waiting any more.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Creates the jobs and definitions of graphs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Adds the items of loops and the steps of templates to running flows (rules 9.6 and 9.12)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Loads the values of the references to states, errors and items (rule 9.5)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ rows, so it is safe to examine one late, or more than once. Nodes that do not fi
 left to a deferred task.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.messages.common import Done

@@ -1,7 +1,5 @@
 """Routes each signal to its job or, in a graph, to the step that waits for it (rule 9.7)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

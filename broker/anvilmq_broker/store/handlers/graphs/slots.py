@@ -9,8 +9,6 @@ The limit is read from the template whenever a slot is granted, so edits apply a
 also stores a copy of the limit, which is used only if the template has been deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

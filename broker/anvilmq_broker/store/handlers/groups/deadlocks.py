@@ -2,8 +2,6 @@
 (rule 10.5).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

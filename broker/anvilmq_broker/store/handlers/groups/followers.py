@@ -4,8 +4,6 @@ Only a group's next job, its head, is in the ready queue. The jobs behind it are
 Loading them together saves a claim from repeating its statements for each one.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile, zip_longest
 
 from anvilmq_broker.domain.queues.groups import Group

@@ -6,8 +6,6 @@ groups from their jobs, with a fixed number of statements per queue. Because the
 recomputed, a crash or a deleted job cannot leave a group locked.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice

@@ -4,8 +4,6 @@ The later jobs may have been deleted, so they cannot be the evidence. Instead, a
 failures since its last start, and any job that is not among them may have been overtaken.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ Relative delays, relative expiry times, rate limits and finish times move back w
 Absolute times do not.
 """
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.queues import throttling

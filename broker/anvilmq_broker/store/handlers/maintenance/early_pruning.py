@@ -12,8 +12,6 @@ A backup takes precedence only over the completed jobs beyond `retention.SMALL_C
 and never over the jobs that graphs keep.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Mapping

@@ -9,8 +9,6 @@ Three kinds of expired job are still needed. They are *pinned*, so that later pa
   follows these parent-child links to find out whether the run still has unfinished jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

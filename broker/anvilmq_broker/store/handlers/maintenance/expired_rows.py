@@ -1,7 +1,5 @@
 """Deletes the expired rows that are not jobs, and what deleted jobs have left behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from anvilmq_broker.domain.queues import retention

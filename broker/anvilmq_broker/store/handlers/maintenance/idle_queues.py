@@ -5,8 +5,6 @@ Other queues without settings are deleted only in a broker that has very many, b
 to find an empty queue in their lists.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from anvilmq_broker.store import protocol

@@ -6,8 +6,6 @@ job then leaves the retention indexes, so later passes do not read it. Releasing
 it, and the next pass decides again whether to keep it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final

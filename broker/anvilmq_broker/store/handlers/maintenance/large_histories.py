@@ -1,7 +1,5 @@
 """Applies the limit in bytes to each queue's completed jobs. See `store/history_sizes.py`."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

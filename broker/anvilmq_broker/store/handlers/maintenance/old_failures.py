@@ -6,8 +6,6 @@ measured once, so the total changes only when an entry is added or removed. If t
 limit, the oldest entries are deleted and counted.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.queues import retention

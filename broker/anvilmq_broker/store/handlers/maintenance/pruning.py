@@ -5,8 +5,6 @@ them from the default retention, and `expired_jobs` deletes those of the others 
 A parent does not need a failed child that has the `anvilmq-expendable` header.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Stores the grace periods that let running jobs survive a planned restart (rule 1.24)."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import EndRestartGraces, StoreRestartGraces
 from anvilmq_broker.store import sql

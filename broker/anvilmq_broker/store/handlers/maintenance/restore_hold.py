@@ -1,7 +1,5 @@
 """Ends the hold that lets someone inspect a restored database (rule 8.7)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.messages.maintenance import ResumeBroker, ResumedBroker

@@ -1,7 +1,5 @@
 """Marks the owners in a database that was restored or has a new Broker (rules 8.8 and 8.9)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

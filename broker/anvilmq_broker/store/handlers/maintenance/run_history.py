@@ -1,7 +1,5 @@
 """Returns the history of deleted schedulers to their queues' retention (rule 6.14)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.store import schema, sql

@@ -4,8 +4,6 @@ A row is *recent* for eight days, and is then *old*. Only old rows count toward 
 leave the index of expiry times, so that a kept record never makes pruning due.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final

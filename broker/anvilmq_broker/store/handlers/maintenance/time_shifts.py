@@ -4,8 +4,6 @@ Shifting a row twice would end its delay early, so each page stores its position
 No command may run between two pages, because a statement cannot tell new times from unshifted ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Limited jobs stay in the ready queue untouched, so they keep their order and their attempts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from anvilmq_broker.domain.queues import throttling

@@ -1,7 +1,5 @@
 """Records steps as completed without running them, as part of a retry of their flow (rule 9.15)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

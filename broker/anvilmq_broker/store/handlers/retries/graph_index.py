@@ -1,7 +1,5 @@
 """Loads the jobs and steps of one flow, and indexes its structure for a retry."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 

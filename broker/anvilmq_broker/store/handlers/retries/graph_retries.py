@@ -1,7 +1,5 @@
 """Chooses the jobs that retrying a graph, a step or an item resets (rule 9.9)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from typing import Final, NamedTuple

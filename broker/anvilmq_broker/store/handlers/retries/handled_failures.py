@@ -1,7 +1,5 @@
 """Finds the failures that a workflow has handled, or has followed with other steps."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Sequence
 from typing import Final

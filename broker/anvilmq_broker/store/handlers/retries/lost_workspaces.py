@@ -18,8 +18,6 @@ expected to be skipped mounts the workspace. The second fact is only assumed for
 whose jobs have been removed, because nothing remains to show what they wrote.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from enum import Enum, auto
 from typing import NamedTuple

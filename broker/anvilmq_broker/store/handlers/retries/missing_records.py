@@ -3,8 +3,6 @@
 A job that has been removed may have done its work, so its absence never means that it did not run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lists the jobs of a retry's plan for its dry run."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.jobs import view

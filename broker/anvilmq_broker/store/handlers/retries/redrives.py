@@ -1,7 +1,5 @@
 """Sends dead letters back to the queues in which they failed (rule 1.22)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Warns about finished work that a retry or a redrive would do again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks a retry of scheduled runs against their ticks and their schedulers (rule 6.16)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import cache, partial

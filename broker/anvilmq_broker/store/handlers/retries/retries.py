@@ -1,7 +1,5 @@
 """Applies the plan of a retry, or describes it in a dry run. `retry_plans` makes every decision."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Refuses a retry that may repeat work or give a wrong result, unless it is forced (rule 1.5)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ A job has `graph_flags` only if it is a node of a graph (a DAG of steps). `allow
 patterns that the request may access, or is None for all queues.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -9,8 +9,6 @@ soon as it is retried. If a retry includes such a job, the run must take a slot 
 retry is rejected.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

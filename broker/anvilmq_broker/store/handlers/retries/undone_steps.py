@@ -1,7 +1,5 @@
 """Warns when a retry keeps steps that a graph's `finally` steps may have undone (rule 9.9)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.jobs.job import Job

@@ -1,7 +1,5 @@
 """Claims ready jobs in priority order and marks them active."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate

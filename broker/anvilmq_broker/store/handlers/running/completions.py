@@ -1,7 +1,5 @@
 """The fast path that completes many jobs with one statement."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain import events

@@ -1,7 +1,5 @@
 """Applies a job handler's attempt limit and timeout to jobs that set none (rule 1.15)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Stores the progress and log lines of jobs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

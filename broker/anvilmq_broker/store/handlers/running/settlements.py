@@ -1,7 +1,5 @@
 """Records the outcomes that workers report for their attempts."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial

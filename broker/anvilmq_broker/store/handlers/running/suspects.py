@@ -5,8 +5,6 @@ they always restarted together, they would all reach `max_stalled`. A worker the
 such suspect at a time, unless it declares the highest stall limit, as the runner of pods does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

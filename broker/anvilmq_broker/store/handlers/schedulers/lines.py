@@ -1,7 +1,5 @@
 """Holds one scheduler's state during a FireDue command."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 A day's only tick is identified by its date, so a new hour must neither repeat nor drop that date.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from anvilmq_broker.domain.schedules import localtime, scheduler, tick_records, timeline, timings

@@ -1,7 +1,5 @@
 """Compares a run that a repair would retry with its scheduler's current definition (rule 6.17)."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from anvilmq_broker.domain import ids

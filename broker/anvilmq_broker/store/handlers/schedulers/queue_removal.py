@@ -2,8 +2,6 @@
 (rule 1.11).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

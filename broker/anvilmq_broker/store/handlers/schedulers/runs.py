@@ -1,7 +1,5 @@
 """Renders and starts the runs of many schedulers together, with a fixed number of reads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

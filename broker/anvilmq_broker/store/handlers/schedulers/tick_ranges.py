@@ -1,7 +1,5 @@
 """Loads and replaces the records in a range, for repairs and for marking ticks as done."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple

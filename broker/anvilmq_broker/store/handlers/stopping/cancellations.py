@@ -1,7 +1,5 @@
 """Cancels jobs and flows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

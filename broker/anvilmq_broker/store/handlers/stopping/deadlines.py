@@ -1,7 +1,5 @@
 """Names the steps that a graph was waiting for when it reached a time limit (rule 9.11)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

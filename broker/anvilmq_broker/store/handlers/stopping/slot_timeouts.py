@@ -1,7 +1,5 @@
 """Explains what a run has left undone when its wait for a slot times out (rule 9.14)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Handles expired leases, attempt timeouts and the other job timers."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The broker never reads a run's data or parameters to find its date. A record onl
 may have done the work of earlier ticks.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Words the warnings for a new run that a person requests for a tick (rule 6.18)."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.messages.tick_history import Outcome, Waits
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.schedules.facts import Finding, Kind

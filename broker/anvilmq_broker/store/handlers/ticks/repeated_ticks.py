@@ -1,7 +1,5 @@
 """Relates a new run to the tick of the run that it repeats (rule 6.15)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ them get their warnings from `tick_findings`. A template need not have a schedul
 runs are also compared with each other.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Collects the facts in a tick's history for `decision.decide` (rule 6.16)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anvilmq_broker.domain.messages.repairs import Inclusion

@@ -1,7 +1,5 @@
 """Updates the records of ticks in the transaction that changes their runs (rule 6.15)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

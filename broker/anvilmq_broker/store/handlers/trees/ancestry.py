@@ -1,7 +1,5 @@
 """Loads the ancestors of many jobs with one statement."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from anvilmq_broker.domain.jobs.job import Job

@@ -1,7 +1,5 @@
 """Decides which jobs count toward the limit on a flow's size (rule 5.6)."""
 
-from __future__ import annotations
-
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store import sql
 from anvilmq_broker.store.transaction import Transaction

@@ -1,7 +1,5 @@
 """Loads the descendants of many jobs, with one statement per level."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
