@@ -1,5 +1,7 @@
 """Helpers for building flows as nested calls and adding them to a store."""
 
+from __future__ import annotations
+
 from typing import Any
 
 import msgspec

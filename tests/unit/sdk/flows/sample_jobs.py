@@ -1,5 +1,6 @@
 """Handlers for the steps of graphs."""
 
+# Many applications use this import, which turns the annotations of their handlers into strings.
 from __future__ import annotations
 
 from typing import Any

@@ -1,5 +1,6 @@
 """Job definitions and option validation."""
 
+# Many applications use this import, which turns the annotations of their handlers into strings.
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta, timezone

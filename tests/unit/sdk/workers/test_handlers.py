@@ -1,5 +1,6 @@
 """Async handlers that share a task behave as if each had its own."""
 
+# Many applications use this import, which turns the annotations of their handlers into strings.
 from __future__ import annotations
 
 import asyncio
