@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -154,5 +153,7 @@ def _read_receiver(url_file: Path | None, authorization_file: Path | None, forma
 
 def _default_state_file(name: str, receiver: Receiver) -> Path:
     """Return a path that differs for each broker and receiver."""
+    import hashlib
+
     digest = hashlib.sha256(f"{name} {receiver.url}".encode()).hexdigest()
     return Path(typer.get_app_dir("anvilmq")) / f"monitor-{digest[:16]}.json"
