@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import yaml
+from yarl import URL
 
 from anvilmq_common.settings import SettingsInvalid
 from anvilmq_operator.settings import Access
@@ -130,6 +131,8 @@ def _read_kubeconfig(access: Access) -> Any:
     load_file: Any = load_kube_config
     try:
         load_file(access.kubeconfig, access.context or None, configuration, persist_config=False)
+        # aiohttp rejects a request that has both a token and a password in its URL.
+        configuration.host = str(URL(configuration.host).with_user(None)).rstrip("/")
     except (
         ConfigException,
         OSError,

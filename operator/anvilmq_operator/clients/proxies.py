@@ -1,9 +1,12 @@
 """Chooses the HTTP proxy for requests to the API server."""
 
+import contextlib
 import ipaddress
 import urllib.request
 
 from yarl import URL
+
+from anvilmq_common.settings import SettingsInvalid
 
 
 def proxy_for(server: str, configured_proxy: str | None) -> URL | None:
@@ -15,6 +18,9 @@ def proxy_for(server: str, configured_proxy: str | None) -> URL | None:
     Args:
         server: URL of the API server.
         configured_proxy: A proxy that takes precedence over HTTPS_PROXY and ALL_PROXY.
+
+    Raises:
+        SettingsInvalid: The proxy is not a valid HTTP or HTTPS URL.
     """
     url = URL(server)
     variables = urllib.request.getproxies_environment()
@@ -26,8 +32,14 @@ def proxy_for(server: str, configured_proxy: str | None) -> URL | None:
         return None
     if "://" not in proxy:
         proxy = f"http://{proxy}"
-    # Proxy passwords are not supported, and aiohttp would include one in its error messages.
-    return URL(proxy).with_user(None)
+    with contextlib.suppress(ValueError):
+        # Proxy passwords are not supported, and aiohttp would include one in its error messages.
+        proxy_url = URL(proxy).with_user(None)
+        if proxy_url.scheme in ("http", "https"):
+            return proxy_url
+    raise SettingsInvalid(
+        ["HTTPS_PROXY, ALL_PROXY or proxy-url: must be a URL such as http://proxy:3128"]
+    )
 
 
 def _is_exempt(url: URL, exemption: str) -> bool:

@@ -263,6 +263,19 @@ async def test_proxy_without_a_scheme_is_an_http_proxy(server, connect, proxy, m
     assert request_lines == [f"CONNECT 127.0.0.1:{server.http.port} HTTP/1.1"]
 
 
+@pytest.mark.parametrize("url", ["socks5://127.0.0.1:1", "http://user:secret@127.0.0.1:port"])
+async def test_unusable_proxy_is_rejected_at_startup(connect, monkeypatch, url):
+    monkeypatch.setenv("HTTPS_PROXY", url)
+    with pytest.raises(SettingsInvalid, match="must be a URL such as http://") as caught:
+        connect()
+    assert "secret" not in str(caught.value)
+
+
+async def test_password_in_the_address_of_a_kubeconfig_is_ignored(server, connect, monkeypatch):
+    monkeypatch.setattr(ApiServer, "url", server.url.replace("://", "://user:secret@"))
+    assert await request(connect({"token": "first"}))
+
+
 async def test_streams_bypass_the_proxy(connect, proxy, monkeypatch):
     url, request_lines = proxy
     monkeypatch.setenv("HTTPS_PROXY", url)
