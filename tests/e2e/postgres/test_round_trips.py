@@ -130,7 +130,8 @@ def flows(store, queue, size, kind):
     )
     flow = add_flow(store, node("root", *map(leaf, range(-size, 0)), queue="parents")).ref
     yield "cancel flow", 9, [CancelFlow(flow)]
-    yield "retry flow", 11, [RetryFlow(flow)]
+    # A retry also reads the flow's template and time, to warn if another run has done that date.
+    yield "retry flow", 12, [RetryFlow(flow)]
     yield "delete flow", 11, [DeleteJob(flow)]
 
 
