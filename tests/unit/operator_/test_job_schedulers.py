@@ -312,6 +312,22 @@ async def test_a_retained_scheduler_stays_in_the_broker_without_an_owner(
     assert not (await ready.scheduler("nightly")).HasField("owner")
 
 
+async def test_deletion_during_a_reconciliation_is_not_an_error(scheduled, monkeypatch) -> None:
+    key = model.Key("JobScheduler", "shop", "nightly")
+    read_broker = scheduled.ctx.broker
+
+    async def read_during_deletion(namespace):
+        monkeypatch.setattr(scheduled.ctx, "broker", read_broker)
+        await scheduled.delete("JobScheduler", "nightly")
+        return await read_broker(namespace)
+
+    monkeypatch.setattr(scheduled.ctx, "broker", read_during_deletion)
+    await scheduled.work(key)
+    assert key not in scheduled.waiting()
+    await scheduled.settle()
+    assert await scheduled.definitions() == []
+
+
 async def test_deletion_during_an_outage_is_cleaned_up_by_resync(scheduled) -> None:
     scheduled.link.is_down = True
     await scheduled.delete("JobScheduler", "nightly")

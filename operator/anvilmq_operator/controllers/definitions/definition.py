@@ -42,6 +42,8 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     template = None
     if (flow := current.spec.get("flow")) is not None:
         template = await ctx.template(key.namespace, flow["templateRef"]["name"])
+    if key not in ctx.registry.entries:
+        return  # The resource was deleted during those reads, which queued its clean-up.
     drifted = listed and has_drifted(entry, stored)
     if drifted:
         ctx.telemetry.drift.labels(key.kind, "upsert").inc()
