@@ -32,7 +32,7 @@ _CAUSED_BY_USER: Final = (
 
 
 class Health(Enum):
-    """What a resource's conditions say. UNKNOWN is neither a problem nor a recovery."""
+    """The health in a resource's conditions. UNKNOWN is neither a problem nor a recovery."""
 
     HEALTHY = auto()
     UNHEALTHY = auto()

@@ -85,7 +85,15 @@ def _edit(tx: Transaction, queue_name: str, group_id: str) -> Iterator[Group]:
     gate.refresh(tx)
     (group,) = group_rows.load(tx.db, queue.id, tx.controls(queue).settings, [group_id])
     yield group
-    sql.save_group_controls(tx.db, queue_id=queue.id, group_id=group_id, paused_at=group.paused_at, halted_at=group.halted_at, limited_until=group.limited_until,
-        concurrency=group.own_concurrency, rate_max=group.rate_max, rate_window_ms=group.rate_window_ms,
-    )  # fmt: skip
+    sql.save_group_controls(
+        tx.db,
+        queue_id=queue.id,
+        group_id=group_id,
+        paused_at=group.paused_at,
+        halted_at=group.halted_at,
+        limited_until=group.limited_until,
+        concurrency=group.own_concurrency,
+        rate_max=group.rate_max,
+        rate_window_ms=group.rate_window_ms,
+    )
     tx.touch_group(queue.id, group_id)
