@@ -6,11 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import typer
-
 from anvilmq_cli import exits
-from anvilmq_cli.main import build_app
-from anvilmq_cli.registration import shared_options
+from anvilmq_cli.command_tree import build_root
+from anvilmq_cli.registration import Group, shared_options
 
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "cli.md"
 PLAIN_ARGUMENTS: Final = {
@@ -109,7 +107,7 @@ OPTION_SETS: Final = (
 
 def reference() -> str:
     """Render the whole page."""
-    app: Any = typer.main.get_command(build_app())
+    app = build_root()
     shared = {option.name for option in shared_options()} | {"help"}
     parts = [HEAD, "## Exit codes\n", exit_codes(), "\n## Shared options\n"]
     parts.append(table([parameter for parameter in app.params if parameter.name in shared]))
@@ -140,11 +138,12 @@ def exit_codes() -> str:
     return "\n".join(["| Code | Meaning |", "|---|---|", *rows])
 
 
-def commands(group: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, Any]]:
+def commands(group: Group, path: tuple[str, ...] = ()) -> Iterator[tuple[str, Any]]:
     """Yield the full name and the command object of every command in a group."""
-    for name, command in group.commands.items():
+    for name, build in group.builders.items():
         words = (*path, name)
-        if hasattr(command, "commands"):
+        command = build()
+        if isinstance(command, Group):
             yield from commands(command, words)
         else:
             yield " ".join(words), command

@@ -11,9 +11,7 @@ export VIRTUAL_ENV=$PWD/build/lowest
     exit 1
 }
 "$uv" venv --quiet --clear --python .venv/bin/python "$VIRTUAL_ENV"
-# Old versions of Typer lose the help text of arguments with a newer Click.
-"$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --constraints <(echo "click<8.3") \
-    --output-file "$VIRTUAL_ENV/pins.txt"
+"$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --output-file "$VIRTUAL_ENV/pins.txt"
 "$uv" pip install --quiet --reinstall-package anvilmq . --requirement "$VIRTUAL_ENV/pins.txt" \
     --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|cronsim|pydantic|httpx)') \
     fastapi flask opentelemetry-sdk

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from anvilmq_cli.suggestions import SuggestingGroup
+from anvilmq_cli.registration import Group
 
 _SECTIONS: Final = {
     "Everyday commands": (
@@ -25,14 +25,14 @@ _SECTIONS: Final = {
 _TRY_EXAMPLE: Final = "Example: anvilmq try import.yaml -p day=2030-01-31"
 
 
-class Overview(SuggestingGroup):
+class Overview(Group):
     """Shows the commands in sections, before the options."""
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
         super().format_help_text(ctx, formatter)
-        width = max(map(len, self.commands))
+        width = max(map(len, self.builders))
         for title, names in _SECTIONS.items():
-            commands = {name: self.commands[name] for name in names if name in self.commands}
+            commands = {name: self.builders[name]() for name in names if name in self.builders}
             with formatter.section(title):
                 formatter.write_dl(
                     [

@@ -1,7 +1,7 @@
 """The protobuf modules of the broker's API, each of which is imported on first use.
 
-Every command's module is loaded at startup, but `--help` needs no protobuf, and a command needs
-only a few of these modules. Use them inside functions, as in `pb.job.GetJobRequest(job_id=...)`.
+`--help` loads every command's module but needs no protobuf, and a command needs only a few of these
+modules. Use them inside functions, as in `pb.job.GetJobRequest(job_id=...)`.
 """
 
 from importlib import import_module

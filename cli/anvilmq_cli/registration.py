@@ -1,17 +1,17 @@
-"""Registers functions as Typer commands, adding shared options and error handling.
+"""Builds Click commands from functions, adding shared options and error handling.
 
-A command is a sync or async function that takes a `Cli` followed by its Typer parameters. It
-returns an exit code, or None for success.
+A command is a sync or async function that takes a `Cli`, followed by parameters that are declared
+with `input.options`. It returns an exit code, or None for success.
 """
 
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Container
-from typing import Annotated, Any, Final, get_args, get_type_hints
+from typing import Annotated, Any, Final
 
-import typer
+import click
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, parameters, suggestions
 from anvilmq_cli.connections import Connection
 from anvilmq_cli.context import Cli, Environment
 from anvilmq_cli.input import job_ids, times
@@ -77,19 +77,6 @@ Decode = Annotated[
 ]
 
 
-def _print_help(context: typer.Context, requested: bool) -> None:
-    # Unlike Typer's built-in option, this reports a closed or unwritable stdout.
-    if requested and not context.resilient_parsing:
-        context.obj.terminal.out(context.get_help())
-        raise typer.Exit
-
-
-Help = Annotated[
-    bool, option("-h --help", "Show this message and exit.", is_eager=True, callback=_print_help)
-]
-HELP_OPTION: Final = inspect.Parameter(
-    "help", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=Help
-)
 _OUTPUT: Final = {"output": Output, "decode": Decode}
 _CONNECTION: Final = {
     "url": Url,
@@ -99,22 +86,58 @@ _CONNECTION: Final = {
     "client_key_file": ClientKeyFile,
     "timeout": Timeout,
 }
-_DEFAULTS: Final[dict[str, object]] = {"quiet": False, "decode": False}
 
 
 Command = Callable[..., Awaitable[int | None] | int | None]
 
 
-def register(
-    app: typer.Typer,
-    name: str,
+class Group(click.Group):
+    """A group that builds a command only when it runs or is listed.
+
+    Attributes:
+        builders: The function that builds each command, in the order of the help.
+    """
+
+    def __init__(self, help: str, *options: click.Parameter) -> None:
+        super().__init__(
+            help=help,
+            params=[*options, _help_option()],
+            add_help_option=False,
+            no_args_is_help=False,
+        )
+        self.builders: dict[str, Callable[[], click.Command]] = {}
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(self.builders)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        build = self.builders.get(cmd_name)
+        return build() if build else None
+
+    def resolve_command(self, ctx: click.Context, args: list[str]) -> Any:
+        try:
+            return super().resolve_command(ctx, args)
+        except click.NoSuchCommand:
+            name = args[0]
+            # A command with the same meaning is better than one with a similar spelling.
+            if advice := suggestions.for_command(f"{ctx.info_name} {name}" if ctx.parent else name):
+                ctx.fail(f"No such command {name!r}. Use {advice}")
+            raise click.NoSuchCommand(name, possibilities=self.builders, ctx=ctx) from None
+
+
+def register(group: Group, name: str, command: Command, **settings: bool) -> None:
+    """Add a command to a group. The settings are those of `build_command`."""
+    group.builders[name] = functools.partial(build_command, command, **settings)
+
+
+def build_command(
     command: Command,
     *,
     prints_data: bool = True,
     connects: bool = True,
     only_reads_files: bool = False,
-) -> None:
-    """Add a command to an app, together with the options from `shared_options`.
+) -> click.Command:
+    """Build a Click command with the function's own parameters and those of `shared_options`.
 
     Args:
         prints_data: Whether the command takes the options for the output format.
@@ -125,72 +148,73 @@ def register(
             alias is `anvilmq --url HOST:PORT`.
     """
     shared = shared_options(prints_data=prints_data, connects=connects)
-    callback = _make_callback(command, shared, ignored=_CONNECTION if only_reads_files else ())
+    ignored = _CONNECTION if only_reads_files else ()
+
+    @click.pass_context
+    def call(context: click.Context, /, **values: Any) -> int:
+        # Take out the shared options, which leaves only the command's own arguments in `values`.
+        command_options = {option.name: values.pop(option.name) for option in shared}
+        options = _merge_shared_options(context, command_options, ignored)
+        try:
+            return run_command(context.obj, options, command, values)
+        except KeyboardInterrupt:
+            return exits.INTERRUPTED  # Click would also print an empty line.
+
     description = inspect.cleandoc(command.__doc__ or "")
-    # Click wraps an explicit summary, but truncates one that it derives from the description.
-    summary = description.partition("\n\n")[0]
-    app.command(name, help=description, short_help=summary)(callback)
+    return click.Command(
+        name=None,
+        callback=call,
+        params=[*parameters.of_command(command), *shared, _help_option()],
+        help=description,
+        # Click wraps an explicit summary, but truncates one that it derives from the description.
+        short_help=description.partition("\n\n")[0],
+        add_help_option=False,
+    )
 
 
-def shared_options(*, prints_data: bool = True, connects: bool = True) -> list[inspect.Parameter]:
-    """Return the shared options as function parameters.
+def shared_options(*, prints_data: bool = True, connects: bool = True) -> list[click.Parameter]:
+    """Return the options that can go before or after a command's name.
 
     Args:
         prints_data: Include the output format options.
         connects: Include the broker connection options.
     """
-    options = {
-        **(_CONNECTION if connects else {}),
-        "quiet": Quiet,
-        **(_OUTPUT if prints_data else {}),
-    }
-    return [
-        inspect.Parameter(
-            name, inspect.Parameter.KEYWORD_ONLY, default=_DEFAULTS.get(name), annotation=annotation
-        )
-        for name, annotation in options.items()
-    ]
-
-
-def with_signature(
-    function: Callable[..., Any], parameters: list[inspect.Parameter]
-) -> Callable[..., Any]:
-    """Set the signature from which Typer reads a function's options."""
-    annotated: Any = function
-    annotated.__signature__ = inspect.Signature(parameters)
-    annotated.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-    return function
-
-
-def _make_callback(
-    command: Command, shared: list[inspect.Parameter], ignored: Container[str]
-) -> Callable[..., Any]:
-    """Wrap a command in a function for Typer, whose signature has the command's own and the
-    `shared` options.
-
-    Shared options, such as --url, can also precede the command's name. In that position, those in
-    `ignored` are dropped, and any other that the command does not take is an error.
-    """
-    own = _own_parameters(command)
-    context = inspect.Parameter(
-        "context", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context
+    return parameters.optional(
+        {
+            **(_CONNECTION if connects else {}),
+            "quiet": Quiet,
+            **(_OUTPUT if prints_data else {}),
+        }
     )
 
-    def call(context: typer.Context, **values: Any) -> None:
-        """Run the command with the values that Typer parsed, and exit with its code if not 0."""
-        del values["help"]  # --help has its own callback, which exits before this function runs.
-        # Take out the shared options, which leaves only the command's own arguments in `values`.
-        command_options = {parameter.name: values.pop(parameter.name) for parameter in shared}
-        options = _merge_shared_options(context, command_options, ignored)
-        code = run_command(context.obj, options, command, values)
-        if code:
-            raise typer.Exit(code)
 
-    return with_signature(call, [context, *own, *shared, HELP_OPTION])
+def printing_option(usage: str, help: str, text: Callable[[click.Context], str]) -> click.Option:
+    """Return an option that prints a text and exits.
+
+    Unlike Click's own --help and --version, it reports a closed or unwritable stdout.
+    """
+
+    def print_text(context: click.Context, _option: click.Parameter, is_requested: bool) -> None:
+        if is_requested and not context.resilient_parsing:
+            context.obj.terminal.out(text(context))
+            context.exit()
+
+    return click.Option(
+        usage.split(),
+        help=help,
+        is_flag=True,
+        is_eager=True,
+        expose_value=False,
+        callback=print_text,
+    )
+
+
+def _help_option() -> click.Option:
+    return printing_option("-h --help", "Show this message and exit.", click.Context.get_help)
 
 
 def _merge_shared_options(
-    context: typer.Context, command_options: dict[str, Any], ignored: Container[str]
+    context: click.Context, command_options: dict[str, Any], ignored: Container[str]
 ) -> dict[str, Any]:
     """Combine the options before the command's name with those after it, which take precedence.
 
@@ -200,9 +224,8 @@ def _merge_shared_options(
         command_options: Every shared option that the command takes, even if it is not set.
         ignored: The root options to drop. Any other that the command does not take is an error.
     """
-    root_options = {
-        name: value for name, value in _root_options(context).items() if name not in ignored
-    }
+    given = _without_unset(context.find_root().params)
+    root_options = {name: value for name, value in given.items() if name not in ignored}
     unsupported = sorted(root_options.keys() - command_options.keys())
     if unsupported:
         flag = f"--{unsupported[0].replace('_', '-')}"
@@ -210,43 +233,6 @@ def _merge_shared_options(
             exits.USAGE, f"error: {flag}: not supported by {context.command_path}"
         )
     return {**root_options, **_without_unset(command_options)}
-
-
-def _own_parameters(command: Command) -> list[inspect.Parameter]:
-    """Return the parameters after `cli`, expanding `**flags: Unpack[SomeTypedDict]` to one option
-    per key.
-    """
-    parameters: list[inspect.Parameter] = []
-    for parameter in list(inspect.signature(command, eval_str=True).parameters.values())[1:]:
-        if parameter.kind is inspect.Parameter.VAR_KEYWORD:
-            parameters.extend(_expand_flags(get_args(parameter.annotation)[0]))
-        else:
-            parameters.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY))
-    return parameters
-
-
-def _expand_flags(flags: type) -> list[inspect.Parameter]:
-    return [
-        inspect.Parameter(
-            name,
-            inspect.Parameter.KEYWORD_ONLY,
-            default=False if get_args(annotation)[0] is bool else None,
-            annotation=annotation,
-        )
-        for name, annotation in get_type_hints(flags, include_extras=True).items()
-    ]
-
-
-def _root_options(context: typer.Context) -> dict[str, Any]:
-    """Return the options that precede the command name, as in
-    `anvilmq --url HOST:PORT job list`.
-    """
-    return _without_unset(
-        {
-            parameter.name: context.find_root().params.get(parameter.name)
-            for parameter in shared_options()
-        }
-    )
 
 
 def _without_unset(values: dict[str, Any]) -> dict[str, Any]:

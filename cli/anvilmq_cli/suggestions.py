@@ -1,8 +1,6 @@
 """Names the right command for a command or an option of another tool, such as `queue purge`."""
 
-from typing import Any, Final
-
-from typer.core import TyperGroup
+from typing import Final
 
 _ADVICE: Final = {
     "lint": "`anvilmq schedule lint` or `anvilmq flow template lint`",
@@ -23,17 +21,12 @@ _OPTION_ADVICE: Final = {
 }
 
 
+def for_command(words: str) -> str | None:
+    """Return the commands to use instead of an unknown one such as `queue purge`."""
+    return _ADVICE.get(words)
+
+
 def for_option(command_path: str, option: str) -> str | None:
     """Return the advice for an unknown option of a command such as `anvilmq schedule run`."""
     command = " ".join(command_path.split()[-2:])
     return _OPTION_ADVICE.get((command, option))
-
-
-class SuggestingGroup(TyperGroup):
-    """A group that prefers a command with the same meaning to one with a similar spelling."""
-
-    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        guess = args[0] if ctx.parent is None else f"{self.name} {args[0]}"
-        if guess in _ADVICE and not ctx.resilient_parsing:
-            ctx.fail(f"No such command {args[0]!r}. Use {_ADVICE[guess]}")
-        return super().resolve_command(ctx, args)

@@ -1,5 +1,3 @@
-"""The installed version of AnvilMQ."""
+"""The version of AnvilMQ. Reading the package's metadata would slow down every client's start."""
 
-from importlib import metadata
-
-__version__ = metadata.version("anvilmq")
+__version__ = "0.12.0"

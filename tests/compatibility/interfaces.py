@@ -14,11 +14,10 @@ import sys
 import typing
 from pathlib import Path
 
-import typer
 import yaml
 
 import anvilmq
-from anvilmq_cli.main import build_app
+from anvilmq_cli.command_tree import build_root
 from tests.compatibility.broker import BASELINE
 from tests.compatibility.node_exports import node
 
@@ -127,7 +126,7 @@ def _signature(path, function):
 
 
 def cli(command=None, path="anvilmq"):
-    command = command or typer.main.get_command(build_app())
+    command = command or build_root()
     yield path
     arguments = [
         parameter for parameter in command.params if parameter.param_type_name == "argument"
@@ -139,8 +138,8 @@ def cli(command=None, path="anvilmq"):
         yield from (f"{path} {name}" for name in names)
         if parameter.required:
             yield f"{path}{REQUIRED}{max(names, key=len)}"
-    for name, child in getattr(command, "commands", {}).items():
-        yield from cli(child, f"{path} {name}")
+    for name, build in getattr(command, "builders", {}).items():
+        yield from cli(build(), f"{path} {name}")
 
 
 def settings():

@@ -4,10 +4,9 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
-from importlib import metadata
 from typing import Final
 
-from anvilmq import errors
+from anvilmq import __version__, errors
 from anvilmq._transport.channel import is_local
 from anvilmq.admin import Admin
 from anvilmq.rpc.connection import Settings, proxy_variable, versions
@@ -178,13 +177,13 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
 
 def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding]:
     """Yield findings about the broker's version, limits, leader and durability."""
-    if (version := metadata.version("anvilmq")) == info.version:
-        yield Finding("version", "ok", version)
+    if info.version == __version__:
+        yield Finding("version", "ok", __version__)
     elif problem := versions.problem(info.version):
         yield Finding("version", "failed", problem, "Back up the broker, and then upgrade it.")
     else:
         remedy = "Upgrade the older one to use all features."
-        yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
+        yield Finding("version", "warning", f"client {__version__}, broker {info.version}", remedy)
     limits = info.limits
     yield Finding(
         "limits",

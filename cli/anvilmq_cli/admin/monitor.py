@@ -7,7 +7,7 @@ import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
-import typer
+import click
 
 from anvilmq_cli import exits
 from anvilmq_cli.admin import monitor_settings
@@ -156,4 +156,4 @@ def _default_state_file(name: str, receiver: Receiver) -> Path:
     import hashlib
 
     digest = hashlib.sha256(f"{name} {receiver.url}".encode()).hexdigest()
-    return Path(typer.get_app_dir("anvilmq")) / f"monitor-{digest[:16]}.json"
+    return Path(click.get_app_dir("anvilmq")) / f"monitor-{digest[:16]}.json"

@@ -2,6 +2,7 @@
 
 from typing import Annotated, Any
 
+from anvilmq import __version__
 from anvilmq.rpc import proto_values
 from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
@@ -22,11 +23,8 @@ async def version(
 
     If the broker is unreachable, the client version is still printed and the exit code is 5.
     """
-    from importlib import metadata
-
-    client_version = metadata.version("anvilmq")
     if client:
-        _print(cli, client_version, None)
+        _print(cli, None)
         return exits.SUCCESS
     from anvilmq import errors
 
@@ -34,25 +32,24 @@ async def version(
         async with cli.admin() as admin:
             info = await admin.get_server_info(pb.system.GetServerInfoRequest())
     except errors.CallError as error:
-        _print(cli, client_version, None)
+        _print(cli, None)
         raise exits.CommandExit(
             exits.for_error(error), f"error: {describe_error(error)}"
         ) from error
-    _print(cli, client_version, info)
+    _print(cli, info)
     return exits.SUCCESS
 
 
-def _print(cli: Cli, client_version: str, info: pb.system.GetServerInfoResponse | None) -> None:
-
+def _print(cli: Cli, info: pb.system.GetServerInfoResponse | None) -> None:
     output_format = cli.printer.format
     if output_format is Format.NAME:
-        cli.terminal.out(client_version)
+        cli.terminal.out(__version__)
     elif output_format.is_table:
-        cli.terminal.out(f"client   {client_version}")
+        cli.terminal.out(f"client   {__version__}")
         for line in _server_lines(info) if info is not None else ():
             cli.terminal.out(line)
     else:
-        versions: dict[str, Any] = {"client": {"version": client_version}}
+        versions: dict[str, Any] = {"client": {"version": __version__}}
         cli.printer.value(
             versions | ({"server": cli.printer.as_json(info)} if info is not None else {})
         )

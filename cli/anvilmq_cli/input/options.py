@@ -1,22 +1,36 @@
 """Helpers for declaring options and arguments, and the declarations that several commands use."""
 
-from typing import Annotated, Any
-
-import typer
+from typing import Annotated, NamedTuple
 
 
-def option(usage: str, help: str, **settings: Any) -> Any:
-    """Declare an option from its usage, such as "-d --data JSON". Other settings are passed to
-    `typer.Option`.
-    """
-    names = usage.split()
-    metavar = None if names[-1].startswith("-") else names.pop()
-    return typer.Option(*names, metavar=metavar, help=help, **settings)
+class Declaration(NamedTuple):
+    """Describes a command's parameter in its `Annotated` type. An argument has no flags."""
+
+    flags: tuple[str, ...]
+    metavar: str | None
+    help: str
+    min: int | None = None
+    max: int | None = None
+    envvar: str | None = None
 
 
-def argument(metavar: str, help: str) -> Any:
+def option(
+    usage: str,
+    help: str,
+    *,
+    min: int | None = None,
+    max: int | None = None,
+    envvar: str | None = None,
+) -> Declaration:
+    """Declare an option from its usage, such as "-d --data JSON"."""
+    flags = usage.split()
+    metavar = None if flags[-1].startswith("-") else flags.pop()
+    return Declaration(tuple(flags), metavar, help, min, max, envvar)
+
+
+def argument(metavar: str, help: str) -> Declaration:
     """Declare a positional argument."""
-    return typer.Argument(metavar=metavar, help=help, show_default=False)
+    return Declaration((), metavar, help)
 
 
 File = Annotated[str, argument("FILE|-", "YAML or JSON file. Use - for stdin.")]

@@ -2,23 +2,18 @@
 
 import shlex
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import cache, partial
-from inspect import Parameter
-from typing import Annotated, Any, Final, NoReturn
+from typing import Annotated, Final, NoReturn
 
-import typer
+import click
 
+from anvilmq_cli.command_tree import build_root
 from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_cli.context import Cli, Environment
 from anvilmq_cli.input.options import DryRun, Yes, argument, option
-from anvilmq_cli.main import (
-    build_app,
-    reduce_garbage_collection,
-    run,
-    selected_command,
-    system_clock,
-)
+from anvilmq_cli.main import reduce_garbage_collection, run, system_clock
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_cli.plugin.flow_runs import find_flow
 from anvilmq_cli.plugin.kubectl import Kubectl
@@ -27,7 +22,7 @@ from anvilmq_cli.plugin.operator_check import operator_problem
 from anvilmq_cli.plugin.pools import pool_reports
 from anvilmq_cli.plugin.status import print_status
 from anvilmq_cli.plugin.tunnel import open_tunnel
-from anvilmq_cli.registration import register, with_signature
+from anvilmq_cli.registration import Group, register
 
 _CLUSTER_OPTIONS: Final = {
     "-n --namespace NAME": "Namespace of the broker. Defaults to the namespace of the current context.",
@@ -64,11 +59,10 @@ def main() -> NoReturn:
             partial(broker_outage, kubectl),
             partial(lost_data, kubectl),
         )
-        command = build_command(kubectl, selected_command(sys.argv[1:]))
-        sys.exit(run(sys.argv[1:], environment, command, "kubectl anvilmq"))
+        sys.exit(run(sys.argv[1:], environment, build_command(kubectl), "kubectl anvilmq"))
 
 
-def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
+def build_command(kubectl: Kubectl) -> click.Command:
     """Build the plugin's command tree. Parsing a command line stores its cluster options in
     `kubectl`.
     """
@@ -106,44 +100,39 @@ def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
 
         await command.restore(cli, kubectl, backup, hold=hold, dry_run=dry_run, yes=yes)
 
-    app = build_app(only, is_plugin=True)
-    register(app, "restore", restore)
-    register(app, "status", status, prints_data=False, connects=False)
-    command = typer.main.get_command(app)
-    _add_options(
-        command, [_cluster_option(kubectl, usage, text) for usage, text in _CLUSTER_OPTIONS.items()]
+    root = build_root()
+    # `try` runs on this machine, but would appear to run in the cluster.
+    del root.builders["try"]
+    register(root, "restore", restore)
+    register(root, "status", status, prints_data=False, connects=False)
+    options = [_cluster_option(kubectl, usage, text) for usage, text in _CLUSTER_OPTIONS.items()]
+    return _build_with_options(lambda: root, options)
+
+
+def _cluster_option(kubectl: Kubectl, usage: str, text: str) -> click.Option:
+    *flags, metavar = usage.split()
+
+    def store(_context: click.Context, _option: click.Parameter, values: tuple[str, ...]) -> None:
+        kubectl.options.setdefault(flags[-1], []).extend(values)
+
+    return click.Option(
+        flags, metavar=metavar, help=text, multiple=True, expose_value=False, callback=store
     )
-    return command
 
 
-def _cluster_option(kubectl: Kubectl, usage: str, text: str) -> Any:
-    """Build an option that can be attached to any command. Typer creates options only from function
-    signatures.
-    """
-    flag = usage.split()[-2]
-
-    def store(values: list[str] | None) -> None:
-        kubectl.options.setdefault(flag, []).extend(values or ())
-
-    declaration = option(usage, text, expose_value=False, callback=store)
-    parameter = Parameter(
-        f"kubectl{flag.replace('-', '_')}",
-        Parameter.KEYWORD_ONLY,
-        default=None,
-        annotation=Annotated[list[str] | None, declaration],
-    )
-    app = typer.Typer(add_completion=False)
-    app.command()(with_signature(lambda: None, [parameter]))
-    return typer.main.get_command(app).params[0]
-
-
-def _add_options(command: Any, options: list[Any]) -> None:
+def _build_with_options(
+    build: Callable[[], click.Command], options: list[click.Option]
+) -> click.Command:
+    """Build a command, and add the cluster options to it and to each of its subcommands."""
+    command = build()
     for parameter in command.params:
         # As in every kubectl command, -n selects the namespace. Other options keep their long
         # names.
         parameter.opts = [flag for flag in parameter.opts if flag != "-n"]
-        if "--url" in parameter.opts:
+        if isinstance(parameter, click.Option) and "--url" in parameter.opts:
             parameter.hidden = True
-    command.params = [*command.params, *options]
-    for subcommand in getattr(command, "commands", {}).values():
-        _add_options(subcommand, options)
+    command.params += options
+    if isinstance(command, Group):
+        for name, build_subcommand in command.builders.items():
+            command.builders[name] = partial(_build_with_options, build_subcommand, options)
+    return command

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from anvilmq.app import Anvil
     from anvilmq_handlers.catch_all import Handler
 
-Queues = Annotated[str, option("--queues A,B", "Queues to process.", show_default=False)]
+Queues = Annotated[str, option("--queues A,B", "Queues to process.")]
 
 
 class WorkerFlags(TypedDict):

@@ -75,7 +75,7 @@ for _name in (
     "multiprocessing.connection",
     "multiprocessing.spawn",
     "uuid",
-    "typer",
+    "click",
     "uvicorn",
 ):
     importlib.import_module(_name)

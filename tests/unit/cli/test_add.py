@@ -103,7 +103,7 @@ def test_payload_can_come_from_a_file_or_stdin(shell, broker, tmp_path):
         ("--delay -5m", "--delay: "),
         ("--timeout 5", "--timeout: "),
         ("--log", "--log: requires --wait"),
-        ("--what", "No such option: --what"),
+        ("--what", "No such option '--what'"),
         ("extra", "unexpected extra argument"),
     ],
 )

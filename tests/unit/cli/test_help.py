@@ -5,9 +5,8 @@ import subprocess
 import sys
 
 import pytest
-import typer
 
-from anvilmq_cli.main import build_app, selected_command
+from anvilmq_cli.command_tree import build_root
 from tools.cli_reference import commands, is_argument
 
 SHARED = {
@@ -47,7 +46,7 @@ WITHOUT_BROKER = {
 }
 
 
-COMMANDS = dict(commands(typer.main.get_command(build_app())))
+COMMANDS = dict(commands(build_root()))
 
 
 def test_command_list():
@@ -161,20 +160,12 @@ def test_invalid_value_error_names_the_option_and_constraint(shell, words, messa
 
 
 @pytest.mark.parametrize(
-    ("line", "expected"),
-    [
-        ("flow add", "flow"),
-        ("add mail send", "add"),
-        ("--context=prod -n queue job list", "job"),
-        ("--url add version", "version"),
-        ("--help job", None),
-        ("-ojson flow add", None),
-        ("jbo add", None),
-        ("--url", None),
-    ],
+    "line", ["job list --label", "queue clean mail --state", "worker celery --app"]
 )
-def test_only_the_command_that_runs_is_built(line, expected):
-    assert selected_command(line.split()) == expected
+def test_option_without_its_value_is_rejected(shell, line):
+    result = shell.run(line)
+    assert result.code == 2
+    assert "requires an argument" in result.err
 
 
 def test_version_option_does_not_connect(shell):

@@ -7,6 +7,7 @@ import tomllib
 import pytest
 import yaml
 
+import anvilmq
 from tests.unit.repository.tree import ROOT
 from tools.cluster import images
 from tools.release import SEMANTIC_VERSION, VERSION
@@ -14,6 +15,10 @@ from tools.release import SEMANTIC_VERSION, VERSION
 
 def test_version_is_valid_for_pip_npm_and_helm():
     assert re.fullmatch(r"\d+\.\d+\.\d+(-dev\.\d+)?", SEMANTIC_VERSION)
+
+
+def test_sdk_has_the_version():
+    assert anvilmq.__version__ == VERSION, "remedy: edit sdk/anvilmq/_version.py"
 
 
 def test_chart_has_the_version():

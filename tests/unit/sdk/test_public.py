@@ -3,7 +3,6 @@
 import re
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import Final
 from unittest import mock
@@ -36,13 +35,6 @@ def test_every_export_can_be_imported() -> None:
         assert getattr(anvilmq, name).__module__.startswith("anvilmq.")
 
 
-def test_version_matches_the_project_metadata() -> None:
-    assert (
-        anvilmq.__version__
-        == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    )
-
-
 def loaded_after(statement: str) -> set[str]:
     """Run a statement in a new interpreter and return the loaded modules."""
     program = f"{statement}\nimport sys; print(*sys.modules)"
@@ -59,7 +51,7 @@ def test_importing_the_package_loads_nothing_heavy() -> None:
         "anvilmq_common",
         "anvilmq_common.lazy_imports",
     }
-    assert not {"asyncio", "google", "grpc", "msgspec", "typer"} & loaded
+    assert not {"asyncio", "google", "grpc", "msgspec", "click"} & loaded
 
 
 def test_defining_jobs_loads_no_grpc_and_starts_nothing() -> None:
@@ -72,7 +64,7 @@ async def resize(job, args): ...
 resize.spec(1)
 assert threading.active_count() == 1
 """)
-    assert not {"grpc", "typer", "rich", "pydantic", "anvilmq_broker"} & loaded
+    assert not {"grpc", "click", "rich", "pydantic", "anvilmq_broker"} & loaded
 
 
 def mypy_errors(file: Path) -> set[tuple[int, str]]:
