@@ -17,13 +17,13 @@ from typing import Final
 from bench import harness, report
 from bench.broker import Broker
 from bench.peers import on_postgres
-from bench.survey import cli, data, node, python, web
+from bench.survey import cli, data, dependents, node, problems, python, web
 from bench.survey.meter import Cost, Meter
 
 NAME = "survey"
 ABOUT = "every feature through every interface, on a small and a large store"
 
-# The last entry changes many jobs, which would affect the others.
+# The last four entries change the store so much that they would affect the others.
 _SUBJECTS: Final = {
     "dashboard": web.measure_pages,
     "http": web.measure_api,
@@ -32,6 +32,8 @@ _SUBJECTS: Final = {
     "node": node.measure,
     "handlers": python.measure_handlers,
     "files": cli.measure_files,
+    "dependents": dependents.measure,
+    "problems": problems.measure,
     "bulk": cli.measure_bulk_actions,
 }
 _COLUMNS: Final = [

@@ -1,6 +1,7 @@
 """The CLI's commands. Each figure includes the start of the CLI, which `version` shows alone."""
 
 import json
+import random
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
@@ -70,20 +71,22 @@ _BULK_ACTIONS: Final = [
 def measure_queries(meter: Meter, store: Store) -> None:
     day = datetime.now(UTC).date() - timedelta(days=90)
     for line in _QUERIES:
-        meter.once(line, partial(_run, meter, line.format(day=day, **vars(store))))
+        meter.once(line, partial(run, meter, line.format(day=day, **vars(store))))
 
 
 def measure_bulk_actions(meter: Meter, _store: Store) -> None:
     for line in _BULK_ACTIONS:
-        meter.once(line, partial(_run, meter, line))
+        meter.once(line, partial(run, meter, line))
 
 
 def measure_files(meter: Meter, store: Store) -> None:
     """Time the commands that read files, with one resource per 150 jobs of the store."""
     numbers = range(max(1, store.jobs // 150))
+    generator = random.Random(store.seed)
     files = {
         "cronjobs": yaml.safe_dump_all(map(_cronjob, numbers)),
         "schedules": yaml.safe_dump_all(map(_schedule, numbers)),
+        "dependents": yaml.safe_dump_all(_dependent(number, generator) for number in numbers),
         "templates": yaml.safe_dump_all(map(_template, numbers[::5])),
         "jobs": "\n".join(json.dumps({"name": "n", "data": n}) for n in range(store.jobs // 10)),
     }
@@ -94,21 +97,33 @@ def measure_files(meter: Meter, store: Store) -> None:
         "import cronjobs {cronjobs}",
         "schedule lint {schedules}",
         "schedule apply {schedules}",
+        "schedule lint {dependents}",
+        "schedule apply {dependents}",
         "flow template lint {templates}",
         "flow template apply {templates}",
         "load loaded {jobs}",
     ):
-        meter.once(line, partial(_run, meter, line.format(**paths)))
+        meter.once(line, partial(run, meter, line.format(**paths)))
 
 
-def _run(meter: Meter, line: str) -> None:
-    command = [sys.executable, "-m", "anvilmq_cli", *line.split()]
-    environment = without_settings() | {"ANVILMQ_URL": meter.broker.url}
+def command(line: str) -> list[str]:
+    return [sys.executable, "-m", "anvilmq_cli", *line.split()]
+
+
+def environment(meter: Meter) -> dict[str, str]:
+    return without_settings() | {"ANVILMQ_URL": meter.broker.url}
+
+
+def run(meter: Meter, line: str) -> None:
     done = subprocess.run(
-        command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, check=False
+        command(line),
+        env=environment(meter),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        check=False,
     )
     # The stores have problems, which `doctor` reports with its exit code.
-    if done.returncode and line != "doctor":
+    if done.returncode and not line.startswith("doctor"):
         sys.exit(f"error: `anvilmq {line}` failed:\n{done.stderr.decode()}")
 
 
@@ -141,6 +156,16 @@ def _schedule(number: int) -> dict[str, object]:
         "schedule": f"{number % 60} {number % 24} 29 2 *",
         "timeZone": "America/Chicago",
         "jobTemplate": {"queue": "exports", "name": "export", "data": {"tenant": number}},
+    }
+
+
+def _dependent(number: int, generator: random.Random) -> dict[str, object]:
+    """Return a schedule that runs after up to three of the earlier ones."""
+    inputs = generator.sample(range(number), min(number, generator.randint(1, 3)))
+    return _schedule(number) | {
+        "name": f"summary-{number}",
+        "schedule": "0 3 1 1 *",
+        "after": [{"scheduler": f"summary-{other}"} for other in inputs],
     }
 
 

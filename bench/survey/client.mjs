@@ -1,10 +1,12 @@
 // Prints how often to repeat each operation. Then performs each one that standard input names.
 
 import { createInterface } from "node:readline";
+import { Queue as NativeQueue } from "@anvilmq/client";
 import { FlowProducer, Queue } from "@anvilmq/client/bullmq";
 
 const [queueName, jobId] = process.argv.slice(2);
 const queue = new Queue(queueName);
+const reports = new NativeQueue("reports");
 const flows = new FlowProducer();
 const job = { name: "pack", data: { parcel: 1 } };
 const child = { ...job, queueName };
@@ -23,6 +25,10 @@ const operations = {
   "getJobs, 100 prioritized": [5, () => queue.getJobs(["prioritized"], 0, 99)],
   "getJobs, 100 delayed": [5, () => queue.getJobs(["delayed"], 0, 99)],
   "getJobs, 100 failed": [5, () => queue.getJobs(["failed"], 0, 99)],
+  "upsertJobScheduler with after": [
+    20,
+    () => reports.upsertJobScheduler("yearly", { pattern: "0 3 1 1 *", after: ["digest-0"] }),
+  ],
   getJobSchedulers: [3, () => queue.getJobSchedulers()],
 };
 
@@ -34,4 +40,5 @@ for await (const name of createInterface({ input: process.stdin })) {
   console.log("done");
 }
 await flows.close();
+await reports.close();
 await queue.close();

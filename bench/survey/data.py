@@ -5,6 +5,8 @@ import math
 import random
 import sys
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -33,17 +35,24 @@ class Store:
     """The size of a filled broker, and the IDs and the dashboard's paths that it contains."""
 
     jobs: int
+    seed: int
+    tenants: int
     waiting_job: str
     failed_job: str
     large_flow: str
     pages: dict[str, str]
 
 
+@asynccontextmanager
+async def open_shop(url: str) -> AsyncIterator[Shop]:
+    async with open_admin(Connection(url=url, timeout_s=120)) as admin:
+        yield Shop(admin)
+
+
 async def fill(url: str, jobs: int, seed: int) -> Store:
     """Add about this many jobs, and one queue and schedule per 200 jobs."""
     print(f"Adding {jobs:,} jobs", file=sys.stderr)
-    async with open_admin(Connection(url=url, timeout_s=120)) as admin:
-        shop = Shop(admin)
+    async with open_shop(url) as shop:
         pages = await shop.populate()
         filler = _Filler(shop, random.Random(seed), jobs)
         failed_job = await filler.add_finished_jobs()
@@ -51,7 +60,7 @@ async def fill(url: str, jobs: int, seed: int) -> Store:
         await filler.add_schedules()
         await filler.add_templates()
     large_flow = pages["large-flow"].rpartition("/")[2]
-    return Store(jobs, waiting_job, failed_job, large_flow, pages)
+    return Store(jobs, seed, filler.tenants, waiting_job, failed_job, large_flow, pages)
 
 
 class _Filler:
@@ -59,7 +68,7 @@ class _Filler:
         self._shop = shop
         self._random = generator
         self._jobs = jobs
-        self._tenants = max(2, jobs // 200)
+        self.tenants = max(2, jobs // 200)
 
     async def add_finished_jobs(self) -> str:
         """Add completed, failed and retrying jobs, and return the ID of a failed one."""
@@ -75,18 +84,19 @@ class _Filler:
     async def add_backlog(self) -> str:
         """Add jobs of every kind in a random order, and return the ID of a waiting one."""
         draw = self._random.randrange
+        groups = max(1, self._jobs // 30)
         jobs = [self._job(QUEUE) for _ in self._share(15, 25)]
         jobs += [self._job(QUEUE, priority=draw(1, 20)) for _ in self._share(8, 14)]
         jobs += [self._job(QUEUE, delay_ms=draw(2, 200) * _HOUR_MS) for _ in self._share(15, 25)]
         for _ in self._share(10, 16):
-            jobs.append(self._job(GROUPED_QUEUE, group_id=f"account-{draw(self._jobs // 30)}"))
+            jobs.append(self._job(GROUPED_QUEUE, group_id=f"account-{draw(groups)}"))
         for _ in self._share(10, 16):
-            jobs.append(self._job(f"tenant-{draw(self._tenants)}"))
+            jobs.append(self._job(f"tenant-{draw(self.tenants)}"))
         self._random.shuffle(jobs)
         return await self._add([*jobs, self._job(QUEUE)])
 
     async def add_schedules(self) -> None:
-        for number in range(self._tenants):
+        for number in range(self.tenants):
             cron = self._random.choice(_CRONS)
             await self._shop.schedule(f"digest-{number}", f"tenant-{number}", cron)
         await self._shop.schedule(SCHEDULE, SCHEDULE, "0 * * * *")

@@ -1,4 +1,4 @@
-"""The Node.js client, through its BullMQ layer. client.mjs defines the operations."""
+"""The Node.js client, mostly through its BullMQ layer. client.mjs defines the operations."""
 
 import json
 import shutil

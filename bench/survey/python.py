@@ -1,15 +1,13 @@
 """The Python SDK's calls and handlers."""
 
 import subprocess
-import sys
 from functools import partial
 from typing import Any
 
 from anvilmq import Anvil, Spec
-from bench.survey import handlers
+from bench.survey import cli, handlers
 from bench.survey.data import GROUPED_QUEUE, QUEUE, SCHEDULE, Store
 from bench.survey.meter import Meter
-from tests.support.environment import without_settings
 
 
 def measure_calls(meter: Meter, store: Store) -> None:
@@ -55,9 +53,8 @@ def measure_handlers(meter: Meter, _store: Store) -> None:
         for handle in app.add_bulk_sync(specs):
             handle.result_sync(timeout="5m")
 
-    command = [sys.executable, "-m", "anvilmq_cli", "worker", "run", f"{handlers.__name__}:app"]
-    environment = without_settings() | {"ANVILMQ_URL": meter.broker.url}
-    with subprocess.Popen(command, env=environment, stderr=subprocess.DEVNULL) as worker:
+    command = cli.command(f"worker run {handlers.__name__}:app")
+    with subprocess.Popen(command, env=cli.environment(meter), stderr=subprocess.DEVNULL) as worker:
         try:
             meter.clients.append(worker.pid)
             run_all([echo.spec(1)])

@@ -25,13 +25,13 @@ _PAGES: Final = {
 
 
 def measure_pages(meter: Meter, store: Store) -> None:
-    with _connect(meter) as http:
+    with connect(meter) as http:
         for name, path in (store.pages | _PAGES).items():
             meter.repeat(name, partial(http.get, path), 3)
 
 
 def measure_api(meter: Meter, store: Store) -> None:
-    with _connect(meter) as http:
+    with connect(meter) as http:
         add = partial(http.post, f"/api/v1/queues/{QUEUE}/jobs/pack", json={"parcel": 1})
         meter.repeat("add", add, 50)
         run_template = partial(http.post, "/api/v1/templates/pipeline-0/runs", json={})
@@ -42,7 +42,7 @@ def measure_api(meter: Meter, store: Store) -> None:
 
 
 @contextmanager
-def _connect(meter: Meter) -> Iterator[httpx.Client]:
+def connect(meter: Meter) -> Iterator[httpx.Client]:
     hooks = {"response": [httpx.Response.raise_for_status]}
     with (
         ApiServer(meter.broker.url) as server,
