@@ -4353,6 +4353,11 @@ def get_scheduler(db: Database, name: str) -> list[SchedulerRow]:
     return [*starmap(SchedulerRow, db.run("get_scheduler", name))]
 
 
+def get_schedulers(db: Database, rows: Sequence[str]) -> list[SchedulerRow]:
+    """Load schedulers by name."""
+    return [*starmap(SchedulerRow, db.run_each("get_schedulers", rows))]
+
+
 def get_due_schedulers(db: Database, rows: Sequence[tuple[str]]) -> list[DueSchedulerRow]:
     """Load schedulers by UID, each after the last tick that has a record, and the end of its wait
     for a resource."""

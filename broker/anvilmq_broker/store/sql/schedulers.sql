@@ -6,6 +6,13 @@ SELECT SCHEDULER_COLUMNS
 FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.name = :name;
 
+-- name: get_schedulers
+-- Load schedulers by name.
+-- each: name text
+-- returns: SchedulerRow
+SELECT SCHEDULER_COLUMNS
+FROM rows CROSS JOIN schedulers AS s ON s.name = :name CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id;
+
 -- name: get_due_schedulers
 -- Load schedulers by UID, each after the last tick that has a record, and the end of its wait for a resource.
 -- rows: uid text
