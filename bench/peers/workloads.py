@@ -24,6 +24,7 @@ _ONE_PAIR = Load(
     "add", jobs=30_000, payload=1024, producers=1, workers=1, concurrency=100, warm_up=WARM_UP_JOBS
 )
 _FOUR_PAIRS = replace(_ONE_PAIR, producers=4, workers=4, concurrency=50, warm_up=WARM_UP_JOBS // 4)
+_GROUPS = replace(_FOUR_PAIRS, mode="grouped", inflight=64, groups=125)
 _SEQUENTIAL = replace(_ONE_PAIR, jobs=1_500)
 _ONE_SLOT = replace(
     _ONE_PAIR, jobs=2_000, inflight=64, concurrency=1, prefetch=0, warm_up=0, drain=True
@@ -86,8 +87,13 @@ WORKLOADS = {
     ),
     "groups": Workload(
         "500 ordered groups, 8 clients",
-        replace(_FOUR_PAIRS, mode="grouped", inflight=64, groups=125),
+        _GROUPS,
         ("groupmq", "groupmq-batched", "groupmq-always"),
+    ),
+    "group-backlog": Workload(
+        "A backlog in each of 500 ordered groups, 4 workers",
+        replace(_GROUPS, warm_up=0, drain=True),
+        ("groupmq", "groupmq-always"),
     ),
     "flows": Workload(
         "Flows of 20, 2 clients",
