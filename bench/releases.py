@@ -20,8 +20,7 @@ _OURS: Final = "this checkout"
 _OTHER: Final = "the other checkout"
 _LIBRARY: Final = "libSQL library"
 _README_BENCHMARKS: Final = [
-    f"peers --systems python --workloads {name} --jobs {disks.JOBS[name]}"
-    for name in disks.HEADLINES
+    f"peers --systems python --workloads {name}" for name in disks.HEADLINES
 ]
 
 

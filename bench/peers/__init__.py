@@ -22,6 +22,8 @@ from bench.peers.workloads import WORKLOADS, Workload
 NAME = "peers"
 ABOUT = "throughput, latency and memory beside BullMQ, GroupMQ, Graphile Worker, NATS, Celery and Dramatiq"
 _TURN_WARM_UP_JOBS = 200
+_TRIAL_DIVISOR = 4
+"""The run that estimates a system's rate is this many times shorter than the workload's default."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -34,7 +36,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         choices=[*SYSTEMS, "baseline"],
         help="default: depends on the workload",
     )
-    parser.add_argument("--jobs", type=int, help="jobs per run (default: depends on the workload)")
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--jobs", type=int, help="jobs per run (default: depends on the workload)")
+    length.add_argument(
+        "--seconds", type=float, help="give each system enough jobs for runs of this length"
+    )
     add_baseline_argument(parser)
     parser.add_argument(
         "--turns",
@@ -97,12 +103,21 @@ def compare(name: str, systems: dict[str, System], options: argparse.Namespace) 
             for key, system in systems.items()
             if options.turns
         }
-        for key in harness.turns(workload.title, list(systems), runs):
+
+        def run_once(key: str, jobs: int) -> dict[str, float]:
             with ExitStack() as stack:
                 directory, server = running.get(key) or _start(
                     stack, systems[key], options.directory
                 )
-                figures = _measure(systems[key], load, directory, server)
+                return _measure(systems[key], replace(load, jobs=jobs), directory, server)
+
+        jobs = dict.fromkeys(systems, load.jobs)
+        if options.seconds and load.workers:
+            for key in systems:
+                rate = run_once(key, load.jobs // _TRIAL_DIVISOR)["rate"]
+                jobs[key] = round(rate * options.seconds)
+        for key in harness.turns(workload.title, list(systems), runs):
+            figures = run_once(key, jobs[key])
             assert key not in OURS or not figures.get("reordered"), "jobs started out of order"
             cases[key].runs.append(figures)
     columns = [

@@ -27,12 +27,15 @@ def node_script() -> Path:
 
 
 @functools.cache
-def node_client() -> None:
-    """Build this checkout's Node.js client and make it available to the benchmark client."""
-    source = _ROOT / "clients/node"
+def node_client(checkout: Path = _ROOT) -> Path:
+    """Build a checkout's Node.js client, and return a benchmark client that uses it."""
+    source = checkout / "clients/node"
     _npm(source, "ci", "--ignore-scripts")
     _npm(source, "run", "build")
-    _npm(node_script().parent, "install", "--ignore-scripts", "--no-save", str(source))
+    directory = node_script().parent if checkout == _ROOT else BUILD / "baseline"
+    directory.mkdir(parents=True, exist_ok=True)
+    _npm(directory, "install", "--ignore-scripts", "--no-save", "--prefix=.", str(source))
+    return Path(shutil.copy(_SOURCE / "client.mjs", directory))
 
 
 def redis_library(name: str) -> Path:

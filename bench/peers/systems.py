@@ -53,6 +53,19 @@ def _with_node_client(library: str, directory: Path) -> Broker:
     return broker
 
 
+def of_checkout(checkout: Path, library: str) -> System:
+    """Return another version's broker with its own client, which is "python" or a Node.js library."""
+
+    def start(directory: Path) -> Broker:
+        broker = Broker(directory, python=str(checkout / ".venv/bin/python"))
+        if library != "python":
+            script = install.node_client(checkout)
+            broker.client_command = ("node", str(script), library, broker.url)
+        return broker
+
+    return System("The other checkout", start)
+
+
 def _with_package(directory: Path) -> Broker:
     broker = Broker(directory)
     broker.settings.pop("ANVILMQ_LIBSQL_LIBRARY", None)
