@@ -9,6 +9,9 @@ from pathlib import Path
 
 LIBSQL_LIBRARY = Path(__file__).resolve().parents[1] / "build/libsqlite3.so.0"
 _PACKAGES = ("anvilmq", "grpcio", "protobuf", "msgspec", "libsql")
+_IDLE_SAMPLE_S = 0.1
+_IDLE_CORES = 0.25
+_IDLE_TIMEOUT_S = 5
 
 
 def describe(directory: Path) -> dict[str, str]:
@@ -75,3 +78,20 @@ def flush_us(directory: Path, times: int = 200) -> float:
         os.close(file)
         path.unlink()
     return statistics.median(taken) / 1_000
+
+
+def wait_until_idle() -> None:
+    """Wait for the work that an earlier run has left, such as unflushed files or a log rewrite."""
+    os.sync()
+    deadline = time.monotonic() + _IDLE_TIMEOUT_S
+    while time.monotonic() < deadline:
+        before = _busy_s()
+        time.sleep(_IDLE_SAMPLE_S)
+        if _busy_s() - before <= _IDLE_SAMPLE_S * _IDLE_CORES:
+            return
+
+
+def _busy_s() -> float:
+    """Return the CPU time that all processes have used."""
+    user, nice, system = map(int, Path("/proc/stat").read_text().split()[1:4])
+    return (user + nice + system) / os.sysconf("SC_CLK_TCK")

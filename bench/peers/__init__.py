@@ -13,7 +13,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from anvilmq_broker.engine.timers.pruner import FIRST_CHECK_MS
-from bench import harness, report, slow_disk
+from bench import harness, machine, report, slow_disk
 from bench.broker import Broker, Server, add_baseline_argument
 from bench.peers import install, workloads
 from bench.peers.systems import OURS, SYSTEMS, System
@@ -153,7 +153,8 @@ def _measure(
     if load.keep_completed and isinstance(server, Broker):
         # A broker that has just started deletes nothing, which would give it an advantage.
         time.sleep(FIRST_CHECK_MS / 1_000)
-    return workloads.figures(load, harness.measure_server(load, directory, server))
+    outcome = harness.measure_server(load, directory, server, machine.wait_until_idle)
+    return workloads.figures(load, outcome)
 
 
 def _measure_stored(load: harness.Load, server: Server) -> dict[str, float]:
