@@ -84,6 +84,20 @@ def test_adds_do_not_need_the_io_loop(app):
     assert stored_payloads(app, "direct") == list(range(600))
 
 
+def test_the_stream_opens_with_the_tenth_frame_of_a_burst(broker, monkeypatch):
+    monkeypatch.setattr(direct_adds, "REVIEW_INTERVAL_S", 3_600)
+    with Anvil(broker.url) as app:
+        for number in range(9):
+            app.ref("burst", "job").add_sync(number)
+        assert app.client.adds._direct._stream is None
+
+        app.ref("burst", "job").add_sync(9)
+
+        stream = app.client.adds._direct._stream
+        assert stream is not None
+    assert not stream._reader.is_alive()
+
+
 def test_a_loop_that_stops_with_a_frame_in_flight_does_not_block_other_callers(app, broker):
     job, loop = app.ref("stopped", "job"), asyncio.new_event_loop()
     warm_up(app)
