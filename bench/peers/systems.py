@@ -54,7 +54,7 @@ def _with_node_client(library: str, directory: Path) -> Broker:
 
 
 def of_checkout(checkout: Path, library: str) -> System:
-    """Return another version's broker with its own client, which is "python" or a Node.js library."""
+    """Return another version's broker and client. `library` is "python" or a Node.js library."""
 
     def start(directory: Path) -> Broker:
         broker = Broker(directory, python=str(checkout / ".venv/bin/python"))
