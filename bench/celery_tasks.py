@@ -26,7 +26,7 @@ from bench.peers import install, rabbitmq, systems
 NAME = "celery-tasks"
 ABOUT = "a Celery app on AnvilMQ, Redis and RabbitMQ"
 
-_TASKS = {0: 1_000, 10: 800, 100: 48}
+_TASKS = {0: 600, 10: 600, 100: 48}
 """The number of tasks in a turn, by the milliseconds for which each one sleeps."""
 _DELAY = report.Column("delay", "Median `delay` in ms", 1)
 _DISKS = {"fast": False, "slow": True}

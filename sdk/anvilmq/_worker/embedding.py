@@ -17,6 +17,7 @@ from anvilmq._jobs.attempts import Attempt
 from anvilmq._transport import restart_file
 from anvilmq._transport.settings import RESTART_FILE_VARIABLE
 from anvilmq._worker.lease_keeper import LeaseKeeper
+from anvilmq._worker.pools import Slots
 from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq._worker.session import Session
 from anvilmq.context import Job
@@ -46,6 +47,19 @@ def keep_lease(job: Job, keeper: LeaseKeeper | None) -> None:
         lease.owner.gives_up_at = math.inf
         if keeper is not None:
             keeper.keep(leases, lease)
+
+
+def keep_spare_jobs(job: Job) -> None:
+    """Let the job's pool prefetch a job for each slot while its jobs are short."""
+    cast("Slots", _attempt(job).slots).keeps_spares = True
+
+
+def hold_frames(job: Job, until: asyncio.Future[None]) -> None:
+    """Delay the worker's next frame briefly, because the job will write when `until` resolves."""
+    attempt = _attempt(job)
+    session = cast("Session", attempt.reports)
+    session.hold_frames(attempt)
+    until.add_done_callback(lambda _: session.release_frames(attempt))
 
 
 def waive_restart_grace(job: Job) -> None:
@@ -135,7 +149,7 @@ def resize(runtime: WorkerRuntime, queues: Sequence[str], concurrency: int) -> N
     ):
         slots.queues, slots.is_paused = tuple(queues) or slots.queues, not queues
         runtime.session.reopen()
-    slots.slots = concurrency
+    runtime.handlers.start(slots.resize(concurrency))
     runtime.session.wake()
 
 

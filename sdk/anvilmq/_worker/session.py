@@ -24,6 +24,7 @@ from anvilmq._transport import (
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io, Reply
 from anvilmq._transport.silence import SilenceWatch
+from anvilmq._worker.frame_hold import FrameHold
 from anvilmq._worker.frames import FrameBuffer, PendingSettlement
 from anvilmq._worker.leases import RENEW_AT, Lease, LeaseTable
 from anvilmq._worker.outages import OutageTracker
@@ -148,6 +149,7 @@ class Session:
         self._pools = {slots.pool_id: slots for slots in pools}
         self._listener = listener
         self._buffer = FrameBuffer()
+        self._hold = FrameHold(io.clock, self.wake)
         self._waiting_calls = WaitingCalls(self.leases)
         self._stream: _StreamState | None = None
         self._open_timeout_s = OPEN_TIMEOUT_S
@@ -225,6 +227,14 @@ class Session:
     def waive_restart_grace(self, attempt: Attempt) -> None:
         """Ask for no restart grace period for this attempt."""
         self._post(lambda: self._put_waiver(attempt))
+
+    def hold_frames(self, attempt: Attempt) -> None:
+        """Delay the next frame until `release_frames` is called, or for at most MAX_HOLD_S."""
+        # This needs no flush, because the writer drains the inbox before it sends anything.
+        self._inbox.append(lambda: self._hold.add(attempt))
+
+    def release_frames(self, attempt: Attempt) -> None:
+        self._post(lambda: self._hold.remove(attempt))
 
     def _post(self, item: Callable[[], None]) -> None:
         self._inbox.append(item)
@@ -359,6 +369,8 @@ class Session:
             await stream.wake.wait()
             stream.wake.clear()
             self._drain_inbox()
+            if not stream.ended and self._hold.must_wait():
+                continue
             now = self._clock.monotonic()
             self._sweep(stream, now)
             renew, self._to_renew = self._to_renew, []
@@ -847,6 +859,7 @@ class Session:
                 timer.cancel()
         self._timer = None
         self._postponed.clear()
+        self._hold.cancel_timer()
 
 
 def _failure(stream: _StreamState, ended: object) -> errors.CallError:

@@ -63,6 +63,42 @@ def test_prefetch_can_be_capped_or_disabled() -> None:
         assert slots.missing_credit(0.010) == expected
 
 
+@pytest.mark.parametrize(
+    ("keeps_spares", "limit", "run_s", "expected"),
+    [
+        pytest.param(True, None, 0.04, 8, id="short-runs"),
+        pytest.param(True, None, 0.06, 4, id="longer-runs"),
+        pytest.param(True, None, 0.0001, 36, id="the-round-trip-needs-more"),
+        pytest.param(True, 0, 0.04, 4, id="prefetching-is-off"),
+        pytest.param(False, 32, 0.04, 4, id="an-explicit-prefetch-is-only-a-limit"),
+    ],
+)
+def test_spare_job_for_each_slot(
+    keeps_spares: bool, limit: int | None, run_s: float, expected: int
+) -> None:
+    slots = Slots(1, ["q"], 4, prefetch=limit)
+    slots.keeps_spares = keeps_spares
+    slots.free(attempt(slots), run_s)
+    assert slots.missing_credit(0.002) == expected
+
+
+def test_spare_jobs_that_waited_too_long_are_not_replaced() -> None:
+    slots = Slots(1, ["q"], 2)
+    slots.keeps_spares = True
+    slots.free(attempt(slots), 0.01)
+    filled(slots, 4)
+    assert len(slots.withdraw_older(1.0)) == 2
+    assert slots.missing_credit(0.002) == 0
+
+
+def test_added_slots_go_to_the_oldest_queued_attempts() -> None:
+    slots = Slots(1, ["q"], 1)
+    _, second, _ = filled(slots, 3)
+    assert slots.resize(2) == [second]
+    assert slots.resize(1) == []
+    assert (slots.running, slots.waiting) == (2, 1)
+
+
 def test_long_run_pauses_prefetching() -> None:
     slots = Slots(1, ["q"], 4)
     slots.free(attempt(slots), 0.001)
