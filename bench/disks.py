@@ -58,7 +58,7 @@ _Results = dict[tuple[str, bool], report.Result]
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.set_defaults(runs=9)
+    parser.set_defaults(runs=7)
     parser.add_argument(
         "--checkout", type=Path, help="also measure this other version, after its `make setup`"
     )
