@@ -21,6 +21,7 @@ _BENCHMARKS = [
     "workflows",
     "bulk_retry",
     "retention",
+    "remote_postgres",
     "remote_retention",
     "long_calls",
     "many_queues",

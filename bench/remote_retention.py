@@ -9,13 +9,12 @@ import statistics
 import sys
 import time
 
-from psycopg.conninfo import conninfo_to_dict, make_conninfo
-
 from anvilmq import Anvil
+from anvilmq_broker.engine.timers.pruner import FIRST_CHECK_MS
 from bench import harness, report
 from bench.broker import Broker
-from bench.delaying_proxy import delaying_proxy
-from tests.support import postgres
+from bench.delaying_proxy import add_latency_argument, delaying_proxy
+from bench.peers import on_postgres
 
 NAME = "remote-retention"
 ABOUT = "whether retention keeps up with the top rate on PostgreSQL, with latency"
@@ -26,26 +25,22 @@ _JOBS_PER_ROUND = 2_000
 _PRODUCERS = 3
 """Their rounds overlap, so that the worker always has a backlog."""
 _SAMPLE_S = 2
+_CATCH_UP_S = 10
+"""The time for retention to delete the jobs that completed before its first pass."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seconds", type=int, default=600, help="length of the run (default 600)")
-    parser.add_argument(
-        "--latency-ms", type=float, default=1, help="delay of each round trip (default 1)"
-    )
+    add_latency_argument(parser)
 
 
 def run(options: argparse.Namespace) -> report.Result:
     with (
         harness.temporary_directory(options.directory) as directory,
-        postgres.Server().schema() as url,
-        delaying_proxy(int(str(conninfo_to_dict(url)["port"])), options.latency_ms / 1_000) as port,
+        delaying_proxy(on_postgres.database_server().port, options.latency_ms / 1_000) as proxy,
+        on_postgres.broker_on_postgres(directory, proxy) as broker,
     ):
-        broker = Broker(directory)
-        distant_url = make_conninfo(url, port=port)
-        broker.settings |= {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": distant_url}
-        with broker:
-            samples = asyncio.run(_measure(broker, options))
+        samples = asyncio.run(_measure(broker, options))
     size = len(samples) // 4
     quarters = [
         report.Case(f"quarter {index + 1}", samples[index * size : (index + 1) * size])
@@ -81,6 +76,8 @@ async def _measure(broker: Broker, options: argparse.Namespace) -> list[dict[str
     await queue.update(max_completed=_KEPT)
     async with app, app.worker(concurrency=256), asyncio.TaskGroup() as tasks:
         producers = [tasks.create_task(produce()) for _ in range(_PRODUCERS)]
+        # A broker that has just started deletes nothing, which makes it much faster.
+        await asyncio.sleep(FIRST_CHECK_MS / 1_000 + _CATCH_UP_S)
         started = time.monotonic()
         while (elapsed := time.monotonic() - started) < options.seconds:
             if len(samples) % 30 == 0:

@@ -21,7 +21,7 @@ from bench.peers import install, on_postgres
 
 NAME = "workflows"
 ABOUT = "steps per second of ten-step workflows, against DBOS on PostgreSQL"
-DBOS_VERSION: Final = "3.9.0"
+DBOS_VERSION: Final = on_postgres.VERSIONS["dbos"]
 _SYSTEMS: Final = {
     "libsql": "AnvilMQ on libSQL",
     "postgres": "AnvilMQ on PostgreSQL",

@@ -1,14 +1,22 @@
-"""Starts AnvilMQ and Graphile Worker with empty tables on one PostgreSQL server."""
+"""Starts AnvilMQ and other job queues with empty tables on one PostgreSQL server."""
 
 import functools
 import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Final
+
+import psycopg
 
 from bench.broker import Broker, Server
+from bench.delaying_proxy import Proxy
 from bench.peers import install
 from tests.support import postgres
+
+VERSIONS: Final = {"procrastinate": "3.12.0", "dbos": "3.9.0"}
 
 
 @functools.cache
@@ -34,10 +42,12 @@ class _PostgresBroker(Broker, _UsesPostgres):
     pass
 
 
-class _Graphile(_UsesPostgres):
-    def __init__(self, url: str) -> None:
+class _Library(_UsesPostgres):
+    """A job queue whose clients use the database directly."""
+
+    def __init__(self, url: str, client_command: tuple[str, ...]) -> None:
         self.url = url
-        self.client_command = ("node", str(install.node_script()), "graphile", url)
+        self.client_command = client_command
 
     def pids(self) -> dict[int, str]:
         return {}
@@ -45,13 +55,42 @@ class _Graphile(_UsesPostgres):
 
 @contextmanager
 def graphile(_directory: Path) -> Iterator[Server]:
-    yield _Graphile(database_server().create_database())
+    url = database_server().create_database()
+    yield _Library(url, ("node", str(install.node_script()), "graphile", url))
+
+
+def python_packages(library: str) -> Path:
+    """Install a library from `VERSIONS`, and return the directory to add to the import path."""
+    return install.python_packages(library, f"{library}=={VERSIONS[library]}", "psycopg[binary]")
 
 
 @contextmanager
-def broker_on_postgres(directory: Path) -> Iterator[Broker]:
+def python_library(library: str, proxy: Proxy) -> Iterator[Server]:
+    """Create the tables of a library from `VERSIONS`, whose clients connect through the proxy."""
+    url = _through(proxy, database_server().create_database())
+    path = f"PYTHONPATH={python_packages(library)}"
+    command = ("env", path, sys.executable, "-m", "bench.peers.postgres_client", library, url)
+    subprocess.run([*command, "setup"], check=True)
+    yield _Library(url, command)
+
+
+def analyze(library: Server) -> None:
+    """Update the statistics of a library's tables, which autovacuum would do within a minute."""
+    with psycopg.connect(library.url, autocommit=True) as connection:
+        connection.execute("ANALYZE")
+
+
+@contextmanager
+def broker_on_postgres(
+    directory: Path, proxy: Proxy | None = None, python: str = sys.executable
+) -> Iterator[Broker]:
     with database_server().schema() as url:
-        broker = _PostgresBroker(directory)
-        broker.settings |= {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url}
+        broker = _PostgresBroker(directory, python=python)
+        broker.settings["ANVILMQ_STORE"] = "postgres"
+        broker.settings["ANVILMQ_POSTGRES_URL"] = _through(proxy, url) if proxy else url
         with broker:
             yield broker
+
+
+def _through(proxy: Proxy, url: str) -> str:
+    return url.replace(f":{database_server().port}/", f":{proxy.port}/")

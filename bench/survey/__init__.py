@@ -16,6 +16,7 @@ from typing import Final
 
 from bench import harness, report
 from bench.broker import Broker
+from bench.delaying_proxy import add_latency_argument, delaying_proxy
 from bench.peers import on_postgres
 from bench.survey import cli, data, dependents, node, problems, python, web
 from bench.survey.meter import Cost, Meter
@@ -43,6 +44,11 @@ _COLUMNS: Final = [
     report.Column("broker_ms", "large, broker's CPU ms", 1),
     report.Column("elapsed_ms", "large, elapsed ms", 1),
 ]
+_POSTGRES_COLUMNS: Final = [
+    *_COLUMNS,
+    report.Column("small_round_trips", "small, round trips", 1),
+    report.Column("round_trips", "large, round trips", 1),
+]
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -56,6 +62,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--seed", type=int, default=1, help="seed of the stores (default 1)")
     parser.add_argument("--postgres", action="store_true", help="store the jobs in PostgreSQL")
+    add_latency_argument(parser)
 
 
 def run(options: argparse.Namespace) -> list[report.Result]:
@@ -63,6 +70,7 @@ def run(options: argparse.Namespace) -> list[report.Result]:
     runs: dict[str, list[dict[str, dict[str, Cost]]]] = defaultdict(list)
     for size in harness.turns(NAME, list(sizes), options.runs):
         runs[size].append(_survey(sizes[size], options))
+    columns = _POSTGRES_COLUMNS if options.postgres else _COLUMNS
     results = []
     for subject in runs["large"][0]:
         cases = []
@@ -72,7 +80,7 @@ def run(options: argparse.Namespace) -> list[report.Result]:
                 for small, large in zip(runs["small"], runs["large"], strict=True)
             ]
             cases.append(report.Case(name, figures))
-        results.append(report.Result(NAME, subject, _COLUMNS, cases))
+        results.append(report.Result(NAME, subject, columns, cases))
     return results
 
 
@@ -80,13 +88,18 @@ def _survey(jobs: int, options: argparse.Namespace) -> dict[str, dict[str, Cost]
     """Fill a new broker, and return the cost of each subject's rows."""
     with ExitStack() as stack:
         directory = stack.enter_context(harness.temporary_directory(options.directory))
-        start_broker = on_postgres.broker_on_postgres if options.postgres else Broker
-        broker = stack.enter_context(start_broker(directory))
+        if options.postgres:
+            port = on_postgres.database_server().port
+            proxy = stack.enter_context(delaying_proxy(port, options.latency_ms / 1_000))
+            broker = stack.enter_context(on_postgres.broker_on_postgres(directory, proxy))
+        else:
+            proxy = None
+            broker = stack.enter_context(Broker(directory))
         store = asyncio.run(data.fill(broker.url, jobs, options.seed))
         costs = {}
         for subject, measure in _SUBJECTS.items():
             if subject in options.subjects:
-                meter = Meter(broker, options.only)
+                meter = Meter(broker, options.only, proxy)
                 measure(meter, store)
                 costs[subject] = meter.costs
         return costs
@@ -99,4 +112,6 @@ def _figures(small: Cost, large: Cost) -> dict[str, float]:
         "ratio": large.cpu_ms / small.cpu_ms,
         "broker_ms": large.broker_ms,
         "elapsed_ms": large.elapsed_ms,
+        "small_round_trips": small.round_trips,
+        "round_trips": large.round_trips,
     }
