@@ -78,6 +78,14 @@ class Fenced(StoreError):
     """Another broker has taken over the database, so this one must stop."""
 
 
+class OptimisticBatchFailed(StoreError):
+    """A batch without savepoints raised an error. Roll it back and repeat it with them."""
+
+
+class WrongRowCount(AssertionError):
+    """A deferred statement did not change the number of rows that its caller expected."""
+
+
 class StartupError(BrokerError):
     """The engine cannot start. `reason` is a stable snake_case code, and `message` has a remedy."""
 

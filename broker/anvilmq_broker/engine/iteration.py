@@ -47,6 +47,7 @@ class Iteration:
         claims: The jobs assigned to waiting ClaimJobs calls.
         claimed_bytes: The size of the payloads for ClaimJobs calls that found jobs immediately.
         wrote: Whether a batch was committed.
+        is_optimistic: Whether the batch saves round trips by not waiting for each command's writes.
         is_replay: Whether the batch is being repeated after an error in dispatch.
         only_deletes: Whether the batch is a deletion on a full disk, which may use the reserve.
     """
@@ -56,6 +57,7 @@ class Iteration:
         "claimed_bytes",
         "claims",
         "effects",
+        "is_optimistic",
         "is_replay",
         "items",
         "notices",
@@ -76,6 +78,7 @@ class Iteration:
         self.bytes = 0
         self.claimed_bytes = 0
         self.wrote = False
+        self.is_optimistic = False
         self.is_replay = False
         self.only_deletes = False
         self.responses: list[tuple[Peer, int, link.Reply]] = []

@@ -68,6 +68,16 @@ class _DispatchError(Exception):
     """Starting a job raised an unexpected error, and the batch can be repeated."""
 
 
+_REPEATABLE_ERRORS: Final = (
+    errors.StorageFull,
+    errors.OptimisticBatchFailed,
+    _DispatchError,
+    # PostgreSQL reports these only with the next read or the commit.
+    errors.Constraint,
+    errors.WrongRowCount,
+)
+
+
 @contextmanager
 def _dispatching() -> Iterator[None]:
     try:
@@ -270,6 +280,7 @@ class Engine:
 
     def _write(self, iteration: Iteration) -> None:
         """Write a batch. If the volume is full, retry without the adds, then wait for space."""
+        iteration.is_optimistic = self._store.database.defers_writes
         is_written = self._try_transact(iteration, self._chunks(iteration))
         if not is_written:
             self._telemetry.storage_full()
@@ -309,9 +320,13 @@ class Engine:
         """Return False if the batch was rolled back because the volume is full."""
         try:
             self._transact(iteration, chunks)
-        except (errors.StorageFull, errors.Constraint, _DispatchError) as error:
+        except _REPEATABLE_ERRORS as error:
             self.memory.undo(iteration)
             self._long_calls.undo()
+            if iteration.is_optimistic and not isinstance(error, errors.StorageFull):
+                # The same commands run again, so the schedulers that they fire stay as they are.
+                iteration.is_optimistic = False
+                return self._try_transact(iteration, [iteration.items])
             self.memory.scheduler.undo(self._time.now_ms())
             if isinstance(error, errors.StorageFull):
                 return False
@@ -380,9 +395,7 @@ class Engine:
                 self._dispatch(batch, iteration, now_ms)
             if batch is not None:
                 self._commit(batch, iteration)
-        except errors.StorageFull, errors.Constraint, _DispatchError:
-            # PostgreSQL reports a claim's constraint violation only with the next read or the
-            # commit.
+        except _REPEATABLE_ERRORS:
             if batch is not None:
                 batch.rollback()
             raise
@@ -393,6 +406,7 @@ class Engine:
 
     def _begin(self, iteration: Iteration) -> SqlBatch:
         batch = self._store.begin(iteration.now_ms)
+        batch.is_optimistic = iteration.is_optimistic
         batch.is_replay = iteration.is_replay
         batch.may_use_reserve = iteration.only_deletes
         return batch

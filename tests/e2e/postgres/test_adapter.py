@@ -144,6 +144,23 @@ def test_error_in_a_deferred_statement_prevents_the_commit(store):
     assert database.run("all_counts") == []
 
 
+def test_repeated_read_sees_writes_rollbacks_and_later_transactions(store, url):
+    database = store.store.database
+    database.begin()
+    assert database.run("all_counts") == []
+    database.savepoint("test")
+    database.run_pairs("set_counts", {17: 1})
+    assert database.run("all_counts") == [(17, 1)]
+    database.rollback_to("test")
+    assert database.run("all_counts") == []
+    database.commit()
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute("INSERT INTO counts VALUES (17, 2)")
+    database.begin()
+    assert database.run("all_counts") == [(17, 2)]
+    database.rollback()
+
+
 def test_pipeline_can_exceed_the_socket_buffers(store):
     payloads = [bytes([n]) * (1 << 20) for n in range(24)]
     store.add(*(new_job(data=payload, content_type=f"type/{payload[0]}") for payload in payloads))

@@ -34,6 +34,9 @@ class Database(ABC):
     driver: str
     """Name of the Python driver. It is set once the database is open."""
 
+    defers_writes = False
+    """Whether the adapter defers statements, so that `flush` costs a round trip."""
+
     @abstractmethod
     def open(self) -> int:
         """Connect, acquire exclusive ownership, apply migrations and return the schema version."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import psycopg
@@ -11,11 +11,19 @@ from psycopg.pq import Format, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.sql import quote
 
-from anvilmq_broker.domain.errors import Busy, Constraint, StartupError, StorageIO, StoreError
+from anvilmq_broker.domain.errors import (
+    Busy,
+    Constraint,
+    StartupError,
+    StorageIO,
+    StoreError,
+    WrongRowCount,
+)
 from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.postgres import dialect, encoding, errors, session
 from anvilmq_broker.store.db.postgres.pipeline import Pipeline
+from anvilmq_broker.store.db.postgres.recent_reads import RecentReads
 from anvilmq_broker.store.db.postgres.vacuum import Vacuum
 from anvilmq_broker.store.db.protocol import (
     MAX_CACHED_INSERTS,
@@ -66,6 +74,14 @@ _ROWS_BETWEEN_GROWTH_CHECKS: Final = 2_000
 _BYTES_BETWEEN_GROWTH_CHECKS: Final = 16 << 20
 
 
+class _Prepared(NamedTuple):
+    """What the adapter knows about a statement that the server has prepared."""
+
+    formats: list[Format]
+    is_write: bool
+    returns_rows: bool
+
+
 class PostgresDatabase(Database):
     """One session, which holds an advisory lock on the first schema in its search path.
 
@@ -79,6 +95,7 @@ class PostgresDatabase(Database):
     """
 
     driver = "psycopg"
+    defers_writes = True
 
     def __init__(
         self,
@@ -105,7 +122,8 @@ class PostgresDatabase(Database):
         self._bytes_since_growth_check = 0
         self._table_bytes = 0
         self._bound_bytes = 0
-        self._prepared: dict[str, tuple[list[Format], bool]] = {}
+        self._prepared: dict[str, _Prepared] = {}
+        self._recent_reads = RecentReads()
         self._connection: psycopg.Connection[Row] | None = None
 
     def connect(self) -> None:
@@ -191,10 +209,11 @@ class PostgresDatabase(Database):
         if name not in self.pipeline.prepared:
             statement = self._statements[name]
             self.pipeline.queue_prepare(name, dialect.render(statement))
-            self._prepared[name] = _formats(statement), False
+            self._prepared[name] = _Prepared(_formats(statement), is_write=True, returns_rows=False)
         self._run(name, "rows" if each else "", tuple(shared.values()), list(each.values()))
 
     def execute(self, sql: str, *args: Scalar) -> list[Row]:
+        self._recent_reads.clear()
         if args:
             template = sql.replace("%", "%%").replace("?", "%s")
             sql = psycopg.ClientCursor(self.connection).mogrify(template, args)
@@ -220,6 +239,7 @@ class PostgresDatabase(Database):
 
     def begin(self) -> None:
         self._bound_bytes = 0
+        self._recent_reads.clear()
         self.pipeline.queue_control("BEGIN")
 
     def savepoint(self, name: str) -> None:
@@ -233,16 +253,14 @@ class PostgresDatabase(Database):
             self.pipeline.sync()
 
     def commit(self, *, use_reserve: bool = False) -> None:
-        # The server skips COMMIT after an error, but only the client can detect a wrong row count.
-        if any(expect is not None for _, expect in self.pipeline.queued):
-            self.flush()
+        # The server skips COMMIT if one of the queued statements fails.
         self.pipeline.queue_control("COMMIT")
         # Committing a failed transaction rolls it back without reporting an error.
         if self.pipeline.sync().command_status != b"COMMIT":
             raise StoreError("PostgreSQL rolled back the transaction instead of committing it")
 
     def rollback(self) -> None:
-        with suppress(Constraint):
+        with suppress(Constraint, WrongRowCount):
             self.flush()
         super().rollback()
 
@@ -335,6 +353,10 @@ class PostgresDatabase(Database):
     ) -> list[Row]:
         statement = self._statements[name]
         statement.check_call(shape, len(args), len(columns))
+        if expect is not None:
+            statement = dialect.expect_row_count(statement)
+            name = statement.name
+            args = (*args, expect)
         try:
             values = [
                 *map(encoding.scalar, args),
@@ -349,11 +371,17 @@ class PostgresDatabase(Database):
         self._bytes_since_growth_check += bound_bytes
         self._rows_since_growth_check += len(columns[0]) if columns else 1
         if name not in self._prepared:
-            self._prepared[name] = (
+            has_columns = self.pipeline.prepare(name, dialect.render(statement))
+            self._prepared[name] = _Prepared(
                 _formats(statement),
-                self.pipeline.prepare(name, dialect.render(statement)),
+                dialect.is_write(statement),
+                returns_rows=has_columns and expect is None,
             )
-        formats, returns_rows = self._prepared[name]
+        formats, is_write, returns_rows = self._prepared[name]
+        if is_write:
+            self._recent_reads.clear()
+        elif not columns and self.in_transaction:
+            return self._look_up(name, values, formats)
         can_defer = not returns_rows and self.in_transaction
         self.pipeline.queue(name, values, formats, expect)
         if not can_defer:
@@ -361,6 +389,16 @@ class PostgresDatabase(Database):
         if columns and len(columns[0]) >= _MIN_ROWS_TO_START_EARLY:
             self.pipeline.start()
         return []
+
+    def _look_up(self, name: str, values: list[bytes | None], formats: list[Format]) -> list[Row]:
+        """Run a read that takes no input rows, unless its result is still known."""
+        read = (name, *values)
+        result = self._recent_reads.find(read)
+        if result is None:
+            self.pipeline.queue(name, values, formats, None)
+            result = self.pipeline.sync()
+            self._recent_reads.add(read, result)
+        return self._rows(result)
 
     def _rows(self, result: PGresult) -> list[Row]:
         if not result.ntuples:

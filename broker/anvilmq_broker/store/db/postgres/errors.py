@@ -59,6 +59,11 @@ def is_fatal(result: PGresult) -> bool:
     return result.error_field(DiagnosticField.SEVERITY_NONLOCALIZED) == b"FATAL"
 
 
+def is_failed_cast(result: PGresult) -> bool:
+    """Return whether the result is the error invalid_text_representation."""
+    return result.error_field(DiagnosticField.SQLSTATE) == b"22P02"
+
+
 def _session_ended(reason: str) -> str:
     return f"{CONNECTION_LOST}: {reason}"
 

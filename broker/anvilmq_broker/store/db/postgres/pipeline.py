@@ -8,7 +8,7 @@ from psycopg.errors import Diagnostic
 from psycopg.pq import ConnStatus, ExecStatus, Format
 from psycopg.pq.abc import PGconn, PGresult
 
-from anvilmq_broker.domain.errors import StorageIO, StoreError
+from anvilmq_broker.domain.errors import StorageIO, StoreError, WrongRowCount
 from anvilmq_broker.store.db.postgres import errors
 
 _SUCCESS: Final = (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK)
@@ -67,7 +67,7 @@ class Pipeline:
         formats: Sequence[Format],
         expect: int | None,
     ) -> None:
-        """Queue a prepared statement."""
+        """Queue a prepared statement. `expect` is for one from `dialect.expect_row_count`."""
         with errors.translated():
             self._enqueue(name, expect)
             self._pgconn.send_query_prepared(name.encode(), values, formats, Format.BINARY)
@@ -100,11 +100,9 @@ class Pipeline:
             name for index, name in preparing.items() if results[index].status not in _SUCCESS
         }
         for (name, expect), result in zip(queued, results, strict=True):
+            if expect is not None and errors.is_failed_cast(result):
+                raise WrongRowCount(f"{name} expected {expect} rows: {errors.translate(result)}")
             _check(result)
-            if expect is not None and result.command_tuples != expect:
-                raise AssertionError(
-                    f"{name} changed {result.command_tuples} rows, expected {expect}"
-                )
         return results[-1]
 
     def execute(self, sql: str) -> PGresult:
