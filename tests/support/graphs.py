@@ -207,6 +207,8 @@ def workload(store: StoreDriver) -> Iterator[str]:
         step("approve", "each", signal=60_000),
     )
     yield "add a graph"
+    graph.job("each")
+    yield "explain a step that waits for another"
     for result in (b"[1, 2]", b"1", b"2"):
         store.settle(bundles.complete(store.start("graphs"), result))
     graph.job("approve")

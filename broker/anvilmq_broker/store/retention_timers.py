@@ -54,7 +54,7 @@ def row_deadlines(cache: Cache, db: Database, limits: Limits) -> dict[RowKind, i
         RowKind.RESERVATIONS: oldest.reservation_ms,
         RowKind.REMOVED_RESULTS: oldest.result_ms,
         RowKind.PRODUCERS: _producer_deadline(cache, oldest.producer_ms),
-        RowKind.TICKS: min(_history_deadlines(db, limits, oldest.tick_ms), default=None),
+        RowKind.TICKS: min(_history_deadlines(oldest, limits), default=None),
     }
     if oldest.first_event is not None and oldest.event_ms is not None:
         is_over_count = oldest.first_event < cache.next_event - limits.max_events
@@ -89,18 +89,18 @@ def producers_return_by_ms(cache: Cache) -> int:
     return (cache.opened_at_ms or 0) + cache.longest_restart_grace_ms
 
 
-def _history_deadlines(db: Database, limits: Limits, recent_tick_ms: int | None) -> list[int]:
+def _history_deadlines(oldest: sql.OldestRow, limits: Limits) -> list[int]:
     """Return the times at which the histories of schedulers need pruning."""
-    [(recent_day, old_day, old_rows, deleted_scheduler)] = sql.history_deadlines(db)
-    if deleted_scheduler is not None or (old_rows or 0) > limits.max_tick_history:
+    has_too_many_rows = (oldest.old_history_rows or 0) > limits.max_tick_history
+    if oldest.deleted_scheduler is not None or has_too_many_rows:
         return [0]
     deadlines = []
-    if recent_tick_ms is not None:
-        deadlines.append(recent_tick_ms + retention.TICKS_MS + 1)
-    if recent_day is not None:
-        deadlines.append((recent_day + 1) * tick_records.DAY_MS + retention.TICKS_MS)
-    if old_day is not None:
-        deadlines.append((old_day + 1 + retention.TICK_DAYS_KEPT) * tick_records.DAY_MS)
+    if oldest.tick_ms is not None:
+        deadlines.append(oldest.tick_ms + retention.TICKS_MS + 1)
+    if oldest.recent_day is not None:
+        deadlines.append((oldest.recent_day + 1) * tick_records.DAY_MS + retention.TICKS_MS)
+    if oldest.old_day is not None:
+        deadlines.append((oldest.old_day + 1 + retention.TICK_DAYS_KEPT) * tick_records.DAY_MS)
     return deadlines
 
 

@@ -8,11 +8,25 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report, Settle
 from anvilmq_broker.domain.messages.deduplication import Deduplication
-from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, FlowKey, MergeFlow, RetryFlow
+from anvilmq_broker.domain.messages.flows import (
+    AddFlows,
+    CancelFlow,
+    FlowKey,
+    GetFlows,
+    MergeFlow,
+    RetryFlow,
+)
+from anvilmq_broker.domain.messages.groups import ListGroups
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter
 from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.repairs import RepairOptions, RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import FireDue, FlowTarget, UpsertScheduler
-from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
+from anvilmq_broker.domain.messages.templates import (
+    ListTemplates,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.domain.state import ChildFailure, Concurrency, State
 from tests.support.bundles import (
     NO_BACKOFF,
@@ -26,7 +40,8 @@ from tests.support.bundles import (
     release,
 )
 from tests.support.trees import add_flow, flat, node
-from tests.unit.conformance.scheduling import spec
+from tests.unit.conformance.grouping import HALT
+from tests.unit.conformance.scheduling import HOUR, Schedules, spec
 
 JOB_OPTIONS = {
     "plain": lambda n: {},
@@ -210,4 +225,62 @@ def test_pruning_pass_skips_the_kinds_of_rows_that_are_not_due(store):
         store.settle(*map(complete, store.claim(100)))
         before = pipeline.round_trips
         assert store.prune().jobs >= 99
-    assert pipeline.round_trips - before <= 8
+    assert pipeline.round_trips - before <= 7
+
+
+def count_round_trips(store, action):
+    pipeline = store.store.database.pipeline
+    before = pipeline.round_trips
+    action()
+    return pipeline.round_trips - before
+
+
+def count_query(store, query):
+    """Return a query's result and its round trips, once its statements have been prepared."""
+    return store.query(query), count_round_trips(store, lambda: store.query(query))
+
+
+def test_page_of_ready_busy_and_halted_groups_takes_three_round_trips(store):
+    store.send(configure(on_group_failure=HALT))
+    store.add(*(new_job(group_id=f"g{n % 60}") for n in range(120)))
+    store.settle(*(fail(one, non_retryable=True) for one in store.claim(20)))
+    store.claim(20)
+    page, round_trips = count_query(store, ListGroups("mail"))
+    assert len(page.groups) == 60
+    assert sum(group.active for group in page.groups) == 20
+    assert sum(group.halted_by is not None for group in page.groups) == 20
+    assert round_trips == 3
+
+
+def test_page_of_templates_takes_three_round_trips(store):
+    definition = TemplateSpec(flat(node("root")))
+    store.batch(*(UpsertTemplate(f"template-{n}", definition) for n in range(50)))
+    page, round_trips = count_query(store, ListTemplates())
+    assert len(page.templates) == 50
+    assert round_trips == 3
+
+
+def test_sources_of_flows_take_one_round_trip(store):
+    store.send(UpsertTemplate("nightly", TemplateSpec(flat(node("root")))))
+    runs = [store.send(RunTemplate("nightly")).flow for _ in range(10)]
+    _, without_sources = count_query(store, GetFlows(runs))
+    summaries, with_sources = count_query(store, GetFlows(runs, include_source=True))
+    assert [summary.template for summary in summaries.flows] == ["nightly"] * 10
+    assert with_sources == without_sources + 1
+
+
+def test_each_new_scheduler_of_a_batch_takes_two_round_trips(store):
+    store.send(UpsertScheduler("warm-up", spec()))
+    upserts = [UpsertScheduler(f"report-{n}", spec()) for n in range(50)]
+    assert count_round_trips(store, lambda: store.batch(*upserts)) <= 2 * 50 + 6
+
+
+def test_each_failed_tick_in_the_plan_of_a_repair_takes_three_round_trips(store):
+    schedules = Schedules(store)
+    schedules.define(job=new_job(policy=policy(max_attempts=1)), every_ms=HOUR)
+    for _ in range(30):
+        schedules.after(HOUR, HOUR)
+        store.settle(fail(store.start()))
+    plan = RepairScheduler("s", RepairOptions(0), dry_run=True)
+    assert len(store.send(plan).ticks) == 30
+    assert count_round_trips(store, lambda: store.send(plan)) <= 3 * 30 + 10

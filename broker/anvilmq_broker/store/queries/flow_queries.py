@@ -1,7 +1,7 @@
 """Queries about flows."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final
 
@@ -78,7 +78,9 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     top = root or job
     source = RunSource()  # The run's template, parameters and time.
     if query.include_source:
-        source = _run_source(cache, db, job.flow, job.queue, query.allowed)
+        source = _run_sources(cache, db, {job.flow.number: job.queue}, query.allowed)[
+            job.flow.number
+        ]
     counts: dict[int, int] = {}
     if query.node_only:
         tree = _single_node(cache, db, top.number)
@@ -151,27 +153,26 @@ def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
     return flow.build_tree(query, top, children, partial(records.summaries, cache, db), steps)
 
 
-def _run_source(
-    cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None
-) -> RunSource:
-    """Return the template, parameters and time that a run started with.
+def _run_sources(
+    cache: Cache, db: Database, queues: Mapping[int, str], allowed: list[str] | None
+) -> defaultdict[int, RunSource]:
+    """Return the template, parameters and time that each run started with.
 
-    The result is empty if the flow has no template. It is also empty if the caller lacks access to
-    any queue of the flow or its template, because the parameters may hold data for that queue's
-    jobs.
+    `queues` has one queue of each flow, by the number of its root. A source is empty if the flow
+    has no template. It is also empty if the caller lacks access to any queue of the flow or its
+    template, because the parameters may hold data for that queue's jobs.
     """
-    source = run_sources.find(db, root.number)
-    if source is None:
-        return RunSource()
-    # `allowed` is None if the caller may access all queues. The flow's queues then need no check,
-    # so skip the query that lists them.
-    edges = sql.flow_edges(db, root.number) if allowed is not None else []
-    queues = {queue, *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
-    if queue_scope.check_queues(sorted(queues), allowed) is not None:
-        return RunSource()
-    if definition_scopes.check_template(db, source.template, allowed) is not None:
-        return RunSource()
-    return source
+    visible = defaultdict[int, RunSource](RunSource)
+    for root, source in run_sources.load(db, list(queues)).items():
+        # `allowed` is None if the caller may access all queues. The flow's queues then need no
+        # check, so skip the query that lists them.
+        edges = sql.flow_edges(db, root) if allowed is not None else []
+        used = {queues[root], *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
+        if queue_scope.check_queues(sorted(used), allowed) is not None:
+            continue
+        if definition_scopes.check_template(db, source.template, allowed) is None:
+            visible[root] = source
+    return visible
 
 
 class _Progress(msgspec.Struct):
@@ -205,14 +206,12 @@ def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> Flow
     loaded = records.summaries(cache, db, [ref.number for ref in progress])
     loaded = graph_queries.roots_with_slot_waits(cache, db, loaded, query.allowed)
     roots = {root.number: root for root in approval_queries.with_counts(db, loaded)}
+    queues = {root.number: root.queue for root in loaded} if query.include_source else {}
+    sources = _run_sources(cache, db, queues, query.allowed)
 
     def summarize(ref: JobRef) -> FlowSummary:
         root = roots[ref.number]
-        source = (
-            _run_source(cache, db, ref, root.queue, query.allowed)
-            if query.include_source
-            else RunSource()
-        )
+        source = sources[ref.number]
         return FlowSummary(
             root,
             progress[ref].started_at_ms,

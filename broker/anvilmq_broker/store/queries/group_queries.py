@@ -1,9 +1,9 @@
 """Lists groups and explains what blocks them."""
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import accumulate, takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
@@ -17,7 +17,7 @@ from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.store import sql
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.rows import group_rows
+from anvilmq_broker.store.rows import group_rows, job_rows
 from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 
 _MAX_CHECKED_WAITS: Final = 10_000
@@ -26,6 +26,23 @@ becomes one of the oldest.
 """
 _CHECKED_MEMBERS: Final = 5
 _HELD: Final = (int(GroupState.BUSY), int(GroupState.DELAYED))
+_NO_JOB: Final = 0
+
+
+class RelatedJobs(NamedTuple):
+    """The jobs that explain a group's state.
+
+    Attributes:
+        head: The job that the group starts or resumes next.
+        halted_by: The job whose failure has halted the group.
+        active: The oldest active job. `worker_id` and `started_at_ms` describe its attempt.
+    """
+
+    head: JobRef | None
+    halted_by: JobRef | None
+    active: JobRef | None
+    worker_id: str
+    started_at_ms: int
 
 
 def counts(cache: Cache) -> dict[tuple[str, GroupState], int]:
@@ -101,7 +118,8 @@ def get_group(
     if (queue := cache.queues.get(query.queue)) is not None:
         (group,) = group_rows.load(db, queue.id, queue.controls.settings, [query.group_id])
         if group.state != GroupState.EMPTY:
-            return messages.GroupFound(to_record(db, queue.id, group, now_ms))
+            (record,) = to_records(db, queue.id, [group], now_ms)
+            return messages.GroupFound(record)
     return rejections.group_not_found(query.queue, query.group_id)
 
 
@@ -117,7 +135,7 @@ def list_groups(
         # A group that is stored as delayed may have become due since.
         groups = [group for group in groups if group.evaluate(now_ms)[0] in BLOCKED]
     groups.sort(key=lambda group: group.group_id)
-    return messages.GroupPage([to_record(db, queue.id, group, now_ms) for group in groups], cursor)
+    return messages.GroupPage(to_records(db, queue.id, groups, now_ms), cursor)
 
 
 def _page(db: Database, queue_id: int, query: messages.ListGroups) -> tuple[list[str], str | None]:
@@ -141,11 +159,18 @@ def _page(db: Database, queue_id: int, query: messages.ListGroups) -> tuple[list
     return group_ids, None
 
 
-def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> messages.GroupRecord:
-    head, wait, age_ms = head_of(db, group), None, 0
+def to_records(
+    db: Database, queue_id: int, groups: Sequence[Group], now_ms: int
+) -> list[messages.GroupRecord]:
+    related = load_related(db, queue_id, groups)
+    return [_to_record(group, related[group.group_id], now_ms) for group in groups]
+
+
+def _to_record(group: Group, related: RelatedJobs, now_ms: int) -> messages.GroupRecord:
+    head, wait, age_ms = related.head, None, 0
     if head is not None and (member := group.next_member()) is not None:
         due_at = member.due_at
-        wait = explain(db, queue_id, group, head, due_at, now_ms) or Wait(
+        wait = explain(group, related, head, due_at, now_ms) or Wait(
             WaitReason.NEXT, since_at_ms=due_at
         )
         age_ms = max(0, now_ms - due_at)
@@ -157,14 +182,14 @@ def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> message
         active=group.active,
         head_age_ms=age_ms,
         paused=group.paused_at is not None,
-        halted_by=_halted_by(db, queue_id, group),
+        halted_by=related.halted_by,
         concurrency=group.concurrency,
         rate_limit=group.rate_limit,
     )
 
 
 def explain(
-    db: Database, queue_id: int, group: Group, member: JobRef, due_at: int, now_ms: int
+    group: Group, related: RelatedJobs, member: JobRef, due_at: int, now_ms: int
 ) -> Wait | None:
     """Return why a job that is due at `due_at` is blocked by its group, or None if it is not
     blocked.
@@ -174,32 +199,36 @@ def explain(
     state, _ = group.evaluate(now_ms)
     if state in (GroupState.PAUSED, GroupState.HALTED):
         since = group.halted_at or group.paused_at or 0
-        return Wait(WaitReason.GROUP_PAUSED, _halted_by(db, queue_id, group), since_at_ms=since)
+        return Wait(WaitReason.GROUP_PAUSED, related.halted_by, since_at_ms=since)
     if state is GroupState.BUSY:
-        ((number, created_ms, worker_id, started_at),) = sql.group_active_job(
-            db, queue_id, group.group_id
-        )
-        return Wait(WaitReason.GROUP_BUSY, JobRef(number, created_ms), worker_id, started_at)
+        return Wait(WaitReason.GROUP_BUSY, related.active, related.worker_id, related.started_at_ms)
     if (first := group.next_member()) is not None and first.due_at > now_ms:
         return Wait(
-            WaitReason.GROUP_BACKOFF,
-            head_of(db, group),
-            since_at_ms=due_at,
-            until_at_ms=first.due_at,
+            WaitReason.GROUP_BACKOFF, related.head, since_at_ms=due_at, until_at_ms=first.due_at
         )
     if (until := group.rate_limited_until()) > now_ms:
         return Wait(WaitReason.RATE_LIMITED, since_at_ms=due_at, until_at_ms=until, by_group=True)
     return None
 
 
-def head_of(db: Database, group: Group) -> JobRef | None:
-    """Return the job that the group starts or resumes next."""
-    if (member := group.next_member()) is None:
-        return None
-    return JobRef(member.number, sql.job_created_ms(db, member.number))
-
-
-def _halted_by(db: Database, queue_id: int, group: Group) -> JobRef | None:
-    if group.halted_at is None:
-        return None
-    return JobRef(*sql.group_halted_by(db, queue_id, group.group_id)[0])
+def load_related(db: Database, queue_id: int, groups: Sequence[Group]) -> dict[str, RelatedJobs]:
+    """Load the jobs that explain the states of these groups, by group ID."""
+    if not groups:
+        return {}
+    next_numbers = {}
+    for group in groups:
+        member = group.next_member()
+        next_numbers[group.group_id] = _NO_JOB if member is None else member.number
+    halted = {group.group_id for group in groups if group.halted_at is not None}
+    related = {}
+    for row in sql.related_jobs_of_groups(db, next_numbers, queue_id):
+        # The row keeps this job after the group has resumed.
+        halted_by = job_rows.to_ref(row.halted_by, row.halted_by_created_ms)
+        related[row.group_id] = RelatedJobs(
+            head=job_rows.to_ref(row.next_id, row.next_created_ms),
+            halted_by=halted_by if row.group_id in halted else None,
+            active=job_rows.to_ref(row.active_id, row.active_created_ms),
+            worker_id=row.worker_id or "",
+            started_at_ms=row.started_at or 0,
+        )
+    return related

@@ -169,11 +169,12 @@ def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
         db, queue_id, cache.queues[job.queue].controls.settings, [job.group_id]
     )
     due_at = group.due_at(job.run_at_ms, job.order_key)
-    if (blocked := group_queries.explain(db, queue_id, group, job.ref, due_at, now_ms)) is not None:
+    related = group_queries.load_related(db, queue_id, [group])[job.group_id]
+    if (blocked := group_queries.explain(group, related, job.ref, due_at, now_ms)) is not None:
         return blocked
     if cache.deferred.by_id and (group.queued_at or 0) > now_ms:
         return Wait(WaitReason.GROUP_UPDATING, since_at_ms=due_at)
-    head = records.find_job(cache, db, group_queries.head_of(db, group) or job.ref) or job
+    head = records.find_job(cache, db, related.head or job.ref) or job
     ahead = _ahead(cache, db, head, now_ms)
     if head.number != job.number:
         if head.number != group.head:  # A suspended job resumes first.

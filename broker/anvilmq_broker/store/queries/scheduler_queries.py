@@ -94,12 +94,13 @@ def recent_run_numbers(db: Database, scheduler_id: int, last_run: JobRef | None)
 def record(db: Database, definition: Scheduler, now_ms: int) -> SchedulerRecord:
     """Return a scheduler together with the state and results of its runs."""
     scheduler = definitions.record(definition, last_state(db, definition, now_ms))
-    return _with_health(db, [scheduler], now_ms)[0]
+    return with_health(db, [scheduler], now_ms)[0]
 
 
-def _with_health[Record: (SchedulerRecord, DefinitionRecord)](
+def with_health[Record: (SchedulerRecord, DefinitionRecord)](
     db: Database, records: list[Record], now_ms: int
 ) -> list[Record]:
+    """Add the results of their runs to those records that describe schedulers."""
     names = [
         item.name
         if isinstance(item, SchedulerRecord) or item.type == DefinitionType.SCHEDULER
@@ -147,7 +148,7 @@ def list_schedulers(db: Database, query: ListSchedulers, now_ms: int) -> Schedul
         stored = scheduler_rows.to_stored(row)
         page.append(definitions.record(stored.definition, reported))
     page.sort(key=attrgetter("name"))
-    return SchedulerPage(_with_undone(db, _with_health(db, page, now_ms)), cursor)
+    return SchedulerPage(_with_undone(db, with_health(db, page, now_ms)), cursor)
 
 
 def _last_run_state(row: sql.ListedSchedulerRow | sql.SchedulerTickRow, now_ms: int) -> int:
@@ -205,13 +206,13 @@ def list_definitions(
     )
     for scanned, (cursor, owner, row) in enumerate(rows):
         if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
-            return DefinitionPage(_with_health(db, page, now_ms), last)
+            return DefinitionPage(with_health(db, page, now_ms), last)
         *_, kind, name = cursor
         is_match = filters.owner_matches(query, owner)
         if is_match and not definition_scopes.check_definition(db, kind, name, query.allowed):
             page.append(_owned_record(cursor, row, owner))
         last = cursor
-    return DefinitionPage(_with_health(db, page, now_ms))
+    return DefinitionPage(with_health(db, page, now_ms))
 
 
 def _owned(

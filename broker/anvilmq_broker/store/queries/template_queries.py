@@ -1,5 +1,7 @@
 """Queries about flow templates."""
 
+from collections.abc import Iterator
+from itertools import batched
 from typing import Final
 
 from msgspec.structs import replace
@@ -7,6 +9,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.flows.template import Template
 from anvilmq_broker.domain.messages.templates import (
     GetTemplate,
     ListTemplates,
@@ -39,22 +42,25 @@ def get_template(db: Database, query: GetTemplate) -> TemplateFound | Rejection:
     stored = template_rows.find(db, query.name)
     if stored is None:
         return rejections.template_not_found(query.name)
-    record = replace(
-        template_uses.describe(db, stored), last_run=template_results.load(db, query.name)
-    )
+    (record,) = _with_last_runs(db, [template_uses.describe(db, stored)])
     queues = {queue for used in template_rows.with_nested(db, stored) for queue in used.spec.queues}
     return TemplateFound(record, sorted(queues))
 
 
 def list_templates(db: Database, query: ListTemplates) -> TemplatePage:
+    records, cursor = _select(db, query)
+    return TemplatePage(_with_last_runs(db, records), cursor)
+
+
+def _select(db: Database, query: ListTemplates) -> tuple[list[TemplateRecord], str]:
+    """Return the records on a page, and the name after which the next page starts, if any."""
     page: list[TemplateRecord] = []
     size, scanned_bytes, last = 0, 0, query.after
-    rows = name_scans.scan(db, sql.list_templates, query.after, query.name_prefix, _ROWS)
-    for scanned, (name, spec_bytes) in enumerate(rows):
+    for scanned, (name, spec_bytes, prefetched) in enumerate(_scan(db, query)):
         if scanned == filters.MAX_SCANNED_ROWS or scanned_bytes >= MAX_SCANNED_BYTES:
-            return TemplatePage(page, last)
+            return page, last
         scanned_bytes += spec_bytes
-        stored = template_rows.find(db, name)
+        stored = prefetched or template_rows.find(db, name)
         assert stored is not None
         matched = filters.template_matches(query, stored.spec.queues)
         if matched and stored.spec.nested:
@@ -63,8 +69,22 @@ def list_templates(db: Database, query: ListTemplates) -> TemplatePage:
         size += template.listed_size(record) if matched else 0
         full = matched and bool(page) and (len(page) == query.limit or size > template.PAGE_BYTES)
         if full:
-            return TemplatePage(page, last)
+            return page, last
         last = stored.name
         if matched:
-            page.append(replace(record, last_run=template_results.load(db, name)))
-    return TemplatePage(page)
+            page.append(record)
+    return page, ""
+
+
+def _scan(db: Database, query: ListTemplates) -> Iterator[tuple[str, int, Template | None]]:
+    """Yield each template's name and size in order, with the template itself if it is small."""
+    rows = name_scans.scan(db, sql.list_templates, query.after, query.name_prefix, _ROWS)
+    for chunk in batched(rows, min(query.limit + 1, _ROWS), strict=False):
+        small = template_rows.load_small(db, [name for name, _ in chunk])
+        for name, spec_bytes in chunk:
+            yield name, spec_bytes, small.get(name)
+
+
+def _with_last_runs(db: Database, records: list[TemplateRecord]) -> list[TemplateRecord]:
+    last_runs = template_results.load(db, [record.name for record in records])
+    return [replace(record, last_run=last_runs[record.name]) for record in records]

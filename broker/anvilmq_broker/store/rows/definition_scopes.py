@@ -16,8 +16,6 @@ from anvilmq_broker.store import sql
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import template_rows
 
-_MAX_PREFETCHED_BYTES: Final = 16 << 10
-"""Larger templates are loaded one at a time, because a command can run only a few of them."""
 _MAX_CHECKED_RUNS: Final = 1_000
 _EVERY_QUEUE: Final = "*"
 """A placeholder for queue names that are unknown. Only a token that is authorized for every queue
@@ -103,10 +101,7 @@ class RunInputs:
         names = sorted(
             {scheduler.spec.flow.template for scheduler in schedulers if scheduler.spec.flow}
         )
-        rows = sql.get_small_templates(db, names, _MAX_PREFETCHED_BYTES) if names else []
-        self._templates: dict[str, Template | None] = {
-            template.name: template for template in map(template_rows.to_template, rows)
-        }
+        self._templates = dict[str, Template | None](template_rows.load_small(db, names))
 
     def find_template(self, name: str) -> Template | None:
         if name not in self._templates:

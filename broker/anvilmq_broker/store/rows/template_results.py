@@ -61,9 +61,10 @@ def record(
     return effects
 
 
-def load(db: Database, name: str) -> LastRun | None:
-    rows = sql.get_template_result(db, name)
-    return to_last_run(rows[0]) if rows else None
+def load(db: Database, names: Sequence[str]) -> dict[str, LastRun | None]:
+    """Return the last finished run of each of these templates that exists, by name."""
+    rows = sql.get_template_results(db, names) if names else []
+    return {row.name: to_last_run(row) for row in rows}
 
 
 def to_last_run(row: sql.TemplateResultRow) -> LastRun | None:

@@ -1,5 +1,6 @@
 """Loads and saves flow templates."""
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -12,12 +13,20 @@ from anvilmq_broker.store.rows.scheduler_rows import decode_owner
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_spec: Final = msgspec.msgpack.Decoder(TemplateSpec).decode
+_MAX_SMALL_BYTES: Final = 16 << 10
+"""Larger templates are loaded one at a time, because a request can use only a few of them."""
 
 
 def find(db: Database, name: str) -> Template | None:
     """Return the template with this name, if it exists."""
     rows = sql.get_template(db, name)
     return to_template(rows[0]) if rows else None
+
+
+def load_small(db: Database, names: Sequence[str]) -> dict[str, Template]:
+    """Load templates together, by name. Those that are missing may be large, so `find` them."""
+    rows = sql.get_small_templates(db, names, _MAX_SMALL_BYTES) if names else []
+    return {row.name: to_template(row) for row in rows}
 
 
 def find_spec(db: Database, name: str) -> TemplateSpec | None:

@@ -230,8 +230,9 @@ class FlowRootRow(Struct, gc=False):
 
 
 class FlowSourceRow(Struct, gc=False):
-    """A result of `flow_source`."""
+    """A result of `flow_sources`."""
 
+    root_id: int
     template: str
     parameters: str
     defaults: str
@@ -480,6 +481,10 @@ class OldestRow(Struct, gc=False):
     first_event: int | None
     removed_event: int | None
     discarded_job: int | None
+    recent_day: int | None
+    old_day: int | None
+    old_history_rows: int | None
+    deleted_scheduler: int | None
 
 
 class OpenJobRow(Struct, gc=False):
@@ -602,6 +607,20 @@ class ReceiptRow(Struct, gc=False):
     digest: bytes
     created_ms: int
     expires_at: int | None
+
+
+class RelatedJobsRow(Struct, gc=False):
+    """A result of `related_jobs_of_groups`."""
+
+    group_id: str
+    next_id: int | None
+    next_created_ms: int | None
+    active_id: int | None
+    active_created_ms: int | None
+    worker_id: str | None
+    started_at: int | None
+    halted_by: int | None
+    halted_by_created_ms: int | None
 
 
 class ReservationRow(Struct, gc=False):
@@ -784,8 +803,9 @@ class StepDataRow(Struct, gc=False):
 
 
 class TemplateResultRow(Struct, gc=False):
-    """A result of `get_template_result`."""
+    """A result of `get_template_results`."""
 
+    name: str
     last_state: int | None
     last_finished_ms: int | None
     failed_count: int | None
@@ -949,7 +969,6 @@ class OwnedTemplateRow(TemplateResultRow):
     owner_kind: str
     owner_namespace: str
     owner_name: str
-    name: str
     owner: bytes
 
 
@@ -2260,9 +2279,9 @@ def flow_run_time(db: Database, root_id: int) -> int | None:
     return result[0][0] if result else None
 
 
-def flow_source(db: Database, root_id: int) -> list[FlowSourceRow]:
-    """Get the inputs that a flow was started with."""
-    return [*starmap(FlowSourceRow, db.run("flow_source", root_id))]
+def flow_sources(db: Database, rows: Sequence[int]) -> list[FlowSourceRow]:
+    """Get the inputs that flows were started with."""
+    return [*starmap(FlowSourceRow, db.run_each("flow_sources", rows))]
 
 
 class InsertGraphStepsInput(Struct, kw_only=True, gc=False):
@@ -2601,9 +2620,12 @@ def job_created_ms(db: Database, id: int) -> int:
     return result[0][0]
 
 
-def group_active_job(db: Database, queue_id: int, group_id: str) -> list[tuple[int, int, str, int]]:
-    """Get a group's oldest active job."""
-    return db.run("group_active_job", queue_id, group_id)
+def related_jobs_of_groups(
+    db: Database, rows: Mapping[str, int], queue_id: int
+) -> list[RelatedJobsRow]:
+    """For each group, get the creation time of its next job, its oldest active job and the job that
+    halted it."""
+    return [*starmap(RelatedJobsRow, db.run_pairs("related_jobs_of_groups", rows, queue_id))]
 
 
 def group_halted_by(db: Database, queue_id: int, group_id: str) -> list[tuple[int, int]]:
@@ -4154,7 +4176,8 @@ def first_finished(db: Database, rows: Sequence[int]) -> list[tuple[int, int | N
 
 def oldest_kept(db: Database) -> list[OldestRow]:
     """Get the oldest timestamp of each kind of row that expires independently of queue retention,
-    the first event number, and the first of each kind of row that deleted jobs leave behind."""
+    the first event number, the first of each kind of row that deleted jobs leave behind, and what
+    decides when histories are pruned."""
     return [*starmap(OldestRow, db.run("oldest_kept"))]
 
 
@@ -4860,9 +4883,9 @@ def count_template_failure(
     db.run("count_template_failure", root_id, flow_id, reason, failed_ms)
 
 
-def get_template_result(db: Database, name: str) -> list[TemplateResultRow]:
-    """Get the run that finished last."""
-    return [*starmap(TemplateResultRow, db.run("get_template_result", name))]
+def get_template_results(db: Database, rows: Sequence[str]) -> list[TemplateResultRow]:
+    """Get the run of each template that finished last."""
+    return [*starmap(TemplateResultRow, db.run_each("get_template_results", rows))]
 
 
 def delete_template(db: Database, name: str) -> None:
@@ -5025,11 +5048,6 @@ def abandoned_histories(db: Database, page: int) -> list[tuple[int]]:
 def delete_history(db: Database, scheduler_id: int) -> None:
     """Delete the size of a history that is empty."""
     db.run("delete_history", scheduler_id)
-
-
-def history_deadlines(db: Database) -> list[tuple[int | None, int | None, int | None, int | None]]:
-    """Get what decides when histories are next pruned."""
-    return db.run("history_deadlines")
 
 
 def recount_clear_histories(db: Database) -> None:

@@ -201,13 +201,13 @@ AND j.state + 0 <= COMPLETED AND j.scheduler IS NULL;
 -- returns: value?
 SELECT run_time_ms FROM flows WHERE root_id = :root_id;
 
--- name: flow_source
--- Get the inputs that a flow was started with. The time zone is empty if it is unknown.
--- params: root_id int
+-- name: flow_sources
+-- Get the inputs that flows were started with. The time zone is empty if it is unknown.
+-- each: root_id int
 -- returns: FlowSourceRow
 -- not null: template, run_time_ms
-SELECT f.template, coalesce(f.parameters, '') AS parameters, coalesce(f.defaults, '') AS defaults,
+SELECT f.root_id, f.template, coalesce(f.parameters, '') AS parameters, coalesce(f.defaults, '') AS defaults,
     coalesce(f.template_version, '') AS template_version,
     f.run_time_ms, coalesce(f.time_zone, '') AS time_zone, coalesce(f.previous_time, '') AS previous_time,
     coalesce(f.previous_date, '') AS previous_date
-FROM flows AS f WHERE f.root_id = :root_id AND coalesce(f.template, '') <> '';
+FROM rows CROSS JOIN flows AS f ON f.root_id = :root_id WHERE coalesce(f.template, '') <> '';

@@ -220,11 +220,19 @@ SELECT group_id, state FROM groups WHERE queue_id = :queue_id AND group_id >= :f
 -- returns: value
 SELECT created_ms FROM jobs WHERE id = :id;
 
--- name: group_active_job
--- Get a group's oldest active job. Adding 0 keeps PostgreSQL from scanning the jobs in ID order.
--- params: queue_id small, group_id text
--- not null: worker_id, started_at
-SELECT id, created_ms, worker_id, started_at FROM jobs WHERE id = (
+-- name: related_jobs_of_groups
+-- For each group, get the creation time of its next job, its oldest active job and the job that halted it. Adding 0 keeps
+-- PostgreSQL from scanning the jobs in ID order.
+-- params: queue_id small
+-- pairs: group_id text, next_id int
+-- returns: RelatedJobsRow
+SELECT
+    :group_id AS group_id, n.id AS next_id, n.created_ms AS next_created_ms, a.id AS active_id,
+    a.created_ms AS active_created_ms, a.worker_id, a.started_at, g.halted_by, g.halted_by_created_ms
+FROM rows
+LEFT JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id
+LEFT JOIN jobs AS n ON n.id = :next_id
+LEFT JOIN jobs AS a ON a.id = (
     SELECT min(id + 0) FROM jobs INDEXED BY jobs_group_active
     WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
 );

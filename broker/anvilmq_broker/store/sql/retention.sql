@@ -235,7 +235,7 @@ SELECT k.key, (
 
 -- name: oldest_kept
 -- Get the oldest timestamp of each kind of row that expires independently of queue retention, the first event
--- number, and the first of each kind of row that deleted jobs leave behind.
+-- number, the first of each kind of row that deleted jobs leave behind, and what decides when histories are pruned.
 -- returns: OldestRow
 SELECT
     (SELECT min(expires_at) FROM groups WHERE expires_at IS NOT NULL) AS group_ms,
@@ -249,4 +249,8 @@ SELECT
     (SELECT min(used_at) FROM producers) AS producer_ms,
     (SELECT min(first) FROM events) AS first_event,
     (SELECT min(last_event) FROM removed_jobs) AS removed_event,
-    (SELECT min(job_id) FROM discarded_jobs) AS discarded_job;
+    (SELECT min(job_id) FROM discarded_jobs) AS discarded_job,
+    (SELECT min(day) FROM tick_days WHERE is_old = 0) AS recent_day,
+    (SELECT min(day) FROM tick_days WHERE is_old = 1) AS old_day,
+    (SELECT old_rows FROM tick_histories WHERE scheduler_id = 0) AS old_history_rows,
+    (SELECT min(scheduler_id) FROM tick_histories WHERE is_deleted = 1) AS deleted_scheduler;

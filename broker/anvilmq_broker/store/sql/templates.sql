@@ -58,12 +58,12 @@ UPDATE templates
 SET failed_count = coalesce(failed_count, 0) + 1, failed_flow_id = :flow_id, failed_reason = :reason, failed_ms = :failed_ms
 WHERE name = (SELECT template FROM flows WHERE root_id = :root_id AND is_direct = 1);
 
--- name: get_template_result
--- Get the run that finished last.
--- params: name text
+-- name: get_template_results
+-- Get the run of each template that finished last.
+-- each: name text
 -- returns: TemplateResultRow
-SELECT last_state, last_finished_ms, failed_count, failed_flow_id, failed_reason, failed_ms
-FROM templates WHERE name = :name AND last_state IS NOT NULL;
+SELECT t.name, t.last_state, t.last_finished_ms, t.failed_count, t.failed_flow_id, t.failed_reason, t.failed_ms
+FROM rows CROSS JOIN templates AS t ON t.name = :name;
 
 -- name: delete_template
 -- Delete a template.
@@ -104,8 +104,8 @@ UPDATE templates SET owner = :owner WHERE name = :name;
 -- params: kind text, namespace text, owner_name text, name text, page small
 -- returns: OwnedTemplateRow(TemplateResultRow)
 -- not null: owner_namespace, owner_name, owner
-SELECT last_state, last_finished_ms, failed_count, failed_flow_id, failed_reason, failed_ms, owner_kind, owner_namespace,
-    owner_name, name, owner
+SELECT name, last_state, last_finished_ms, failed_count, failed_flow_id, failed_reason, failed_ms, owner_kind,
+    owner_namespace, owner_name, owner
 FROM templates
 WHERE owner_kind IS NOT NULL AND (owner_kind, owner_namespace, owner_name, name) > (:kind, :namespace, :owner_name, :name)
 ORDER BY owner_kind, owner_namespace, owner_name, name LIMIT :page;

@@ -76,14 +76,6 @@ SELECT scheduler_id FROM tick_histories WHERE is_deleted = 1 AND scheduler_id > 
 -- params: scheduler_id int
 DELETE FROM tick_histories WHERE scheduler_id = :scheduler_id;
 
--- name: history_deadlines
--- Get what decides when histories are next pruned.
-SELECT
-    (SELECT min(day) FROM tick_days WHERE is_old = 0),
-    (SELECT min(day) FROM tick_days WHERE is_old = 1),
-    (SELECT old_rows FROM tick_histories WHERE scheduler_id = 0),
-    (SELECT min(scheduler_id) FROM tick_histories WHERE is_deleted = 1);
-
 -- name: recount_clear_histories
 -- Forget the sizes of all histories.
 DELETE FROM tick_histories;

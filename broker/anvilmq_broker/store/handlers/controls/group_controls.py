@@ -66,8 +66,8 @@ def update(tx: Transaction, command: messages.UpdateGroup) -> Applied:
             group.rate_max, group.rate_window_ms = (
                 (limit.max, limit.window_ms) if limit.max else (None, None)
             )
-    record = group_queries.to_record(
-        tx.db, tx.get_or_create_queue(command.queue).id, group, tx.now_ms
+    (record,) = group_queries.to_records(
+        tx.db, tx.get_or_create_queue(command.queue).id, [group], tx.now_ms
     )
     return Applied(messages.GroupFound(record), [])
 
