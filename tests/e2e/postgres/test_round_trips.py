@@ -20,7 +20,12 @@ from anvilmq_broker.domain.messages.groups import ListGroups
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.repairs import RepairOptions, RepairScheduler
-from anvilmq_broker.domain.messages.schedulers import FireDue, FlowTarget, UpsertScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    Dependency,
+    FireDue,
+    FlowTarget,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.messages.templates import (
     ListTemplates,
     RunTemplate,
@@ -273,6 +278,17 @@ def test_each_new_scheduler_of_a_batch_takes_two_round_trips(store):
     store.send(UpsertScheduler("warm-up", spec()))
     upserts = [UpsertScheduler(f"report-{n}", spec()) for n in range(50)]
     assert count_round_trips(store, lambda: store.batch(*upserts)) <= 2 * 50 + 6
+
+
+def test_search_for_a_cycle_reads_each_level_of_dependencies_together(store):
+    def define(name, *inputs):
+        return UpsertScheduler(name, spec(after=tuple(map(Dependency, inputs))))
+
+    sources = [f"source-{n}" for n in range(10)]
+    store.batch(*map(define, sources), define("narrow", sources[0]), define("wide", *sources))
+    after_narrow = count_round_trips(store, lambda: store.send(define("first", "narrow")))
+    after_wide = count_round_trips(store, lambda: store.send(define("second", "wide")))
+    assert after_wide == after_narrow
 
 
 def test_each_failed_tick_in_the_plan_of_a_repair_takes_three_round_trips(store):

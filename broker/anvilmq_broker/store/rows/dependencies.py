@@ -1,6 +1,7 @@
 """Reads how schedulers depend on each other, for edits and plans (rule 6.23)."""
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Final
 
 from anvilmq_broker.domain.errors import Rejection
@@ -19,6 +20,7 @@ from anvilmq_broker.store.rows.tick_inputs import Inputs, MissingInput
 
 MAX_DEPENDENTS: Final = 100
 MAX_RELEASED: Final = 100
+_SCHEDULERS_PER_READ: Final = 25
 _MAX_EXAMINED: Final = 5_000
 """The number of inputs after which a plan stops looking for the ticks that it releases."""
 
@@ -59,15 +61,23 @@ def check_cycle(db: Database, command: UpsertScheduler) -> Rejection | None:
     """Reject a scheduler that would wait for itself, directly or through others."""
     seen = set[str]()
     for dependency in command.spec.after:
-        names = [dependency.scheduler]
+        names = {dependency.scheduler} - seen
         while names:
-            name = names.pop()
-            if name == command.name:
+            if command.name in names:
                 return _cycle(command.name, dependency.scheduler)
-            if name not in seen and (stored := scheduler_rows.find(db, name)):
-                names += [one.scheduler for one in stored.definition.spec.after]
-            seen.add(name)
+            seen |= names
+            names = _inputs_of(db, names) - seen
     return None
+
+
+def _inputs_of(db: Database, names: set[str]) -> set[str]:
+    """Return the names of the schedulers that any of these runs after."""
+    return {
+        dependency.scheduler
+        for page in batched(sorted(names), _SCHEDULERS_PER_READ, strict=False)
+        for row in sql.get_schedulers(db, page)
+        for dependency in scheduler_rows.to_stored(row).definition.spec.after
+    }
 
 
 def _cycle(name: str, other: str) -> Rejection:
