@@ -144,13 +144,36 @@ test("a worker that is not strict gets the changed result, with a warning", asyn
   assert.match((await queue.getJobLogs(job.id)).logs.join(), /"refunds" is a Map/);
 });
 
-test("a nested step fails the job, so that the outer step does not repeat", async (t) => {
+test("a nested step gets the changed result, with a warning", async (t) => {
   const { queue, work } = setup(t);
   const step = t.mock.fn(load);
   work((job) => job.step("outer", () => job.step("inner", step)));
   const job = await queue.add("pay", null, { attempts: 3 });
-  await assert.rejects(job.waitUntilFinished(), /"refunds" is a Map/);
+  assert.deepEqual(await job.waitUntilFinished(), { refunds: {} });
+  assert.match((await queue.getJobLogs(job.id)).logs.join(), /"refunds" is a Map/);
   assert.equal(step.mock.callCount(), 1);
+});
+
+function withoutPassword(fields: object): object {
+  return {
+    ...fields,
+    password: "secret",
+    toJSON(this: { password: string }) {
+      const { password: _, ...rest } = this;
+      return rest;
+    },
+  };
+}
+
+test("the result of toJSON may have a toJSON, which is not called", async (t) => {
+  const expected = { name: "Ada", deletedAt: null };
+  await checkRoutes(t, { sent: withoutPassword(expected), expected, isLost: false });
+});
+
+test("a loss inside the result of toJSON is found", async (t) => {
+  const { queue } = setup(t);
+  await assert.rejects(queue.add("pay", withoutPassword(load())), /"refunds" is a Map/);
+  await assert.rejects(queue.add("pay", { toJSON: () => new Set([1]) }), /the value is a Set/);
 });
 
 test("a result that changes completes its job, with one warning", async (t) => {

@@ -91,7 +91,10 @@ function search(original: unknown, key: string | number): string | undefined {
     return undefined;
   const { toJSON } = original as { toJSON?: unknown };
   const value = typeof toJSON === "function" ? toJSON.call(original, String(key)) : original;
-  if (value !== original) return search(value, key);
+  // `toJSON` is called only once, even if its result has that method too.
+  const resultLoss = value === original ? undefined : lossOf(value);
+  if (resultLoss) return describeLoss(key, resultLoss);
+  if (typeof value !== "object" || value === null) return undefined;
   for (const name of Array.isArray(value) ? value.keys() : Object.keys(value)) {
     const loss = search(value[name], name);
     if (loss) return loss;

@@ -24,14 +24,14 @@ export function encodeResult(
   isNested: boolean,
 ): StepValue {
   const subject = `the result of step "${name}"`;
-  const { isStrict } = run.attempt;
+  // Each run of a held job would repeat the step that contains a nested one.
+  const canHold = run.attempt.isStrict && !isNested;
   let json: string;
   try {
     json = toJson(result, subject);
   } catch (cause) {
     const { message } = cause as Error;
-    // Each run of a held job would repeat the step that contains a nested one.
-    if (isNested || !isStrict) throw new UnrecoverableError(message, { cause });
+    if (!canHold) throw new UnrecoverableError(message, { cause });
     return { value: Buffer.from(truncate(message, MAX_PROBLEM_LENGTH)), contentType: UNAVAILABLE };
   }
   const value = Buffer.from(json);
@@ -42,11 +42,8 @@ export function encodeResult(
     );
   const loss = findLoss(result, json);
   if (!loss) return { value };
-  const problem = `${subject} cannot be saved unchanged: ${loss}`;
-  const rejectsChanges = isStrict && !run.replay.history.isOlder;
-  if (isNested && rejectsChanges) throw new UnrecoverableError(problem);
-  run.warn(problem);
-  if (!rejectsChanges) return { value };
+  run.warn(`${subject} cannot be saved unchanged: ${loss}`);
+  if (!canHold || run.replay.history.isOlder) return { value };
   const contentType = `${CHANGED}${loss}`.replace(/[^ -~]/g, "?").slice(0, MAX_CONTENT_TYPE_BYTES);
   return { value, contentType };
 }
