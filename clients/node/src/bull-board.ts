@@ -6,7 +6,7 @@ import { status } from "@grpc/grpc-js";
 import { AnvilError } from "./common/errors";
 import type { FlowTree } from "./generated/api";
 import { Job, type JobState } from "./jobs/job";
-import { retryDespiteDuplicate } from "./jobs/retries";
+import { retryDespiteDuplicate, retryDespiteOrder } from "./jobs/retries";
 import { storeScheduler, toSchedule } from "./producer/schedulers";
 import type { FlowQuery } from "./queries/flows";
 import { findJob, findScheduler } from "./queries/lookup";
@@ -46,7 +46,7 @@ async function retry(queue: Queue, job: Job, state: string | undefined): Promise
   const expected =
     (await job.getState()) === "cancelled" ? undefined : state === "completed" ? state : "failed";
   await retryDespiteDuplicate(queue[internal.connection], job.queueName, job.deduplicationId, () =>
-    job.retry(expected),
+    retryDespiteOrder((options) => job.retry(expected, options)),
   );
 }
 

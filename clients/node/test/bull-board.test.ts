@@ -59,6 +59,18 @@ test("Bull Board lists a failed job, pauses the queue and retries the job", asyn
   assert.equal((await request("GET", "metrics")).completed.meta.count, 1);
 });
 
+test("Bull Board retries an overtaken job of a group", async (t) => {
+  const { queue, work } = setup(t);
+  const { request } = await startBoard(t, queue);
+  const first = await queue.add("job", "first", { groupId: "a", attempts: 1 });
+  const second = await queue.add("job", "second", { groupId: "a" });
+  const worker = work(({ data }) => assert.equal(data, "second"));
+  await second.waitUntilFinished();
+  await worker.close();
+  await request("PUT", `${first.id}/retry`);
+  assert.equal(await first.getState(), "waiting");
+});
+
 test("Bull Board adds, edits, promotes and removes a job, and retries cancelled jobs", async (t) => {
   const { queue } = setup(t);
   const { request, list } = await startBoard(t, queue);

@@ -308,3 +308,17 @@ test("retryJobs skips an overtaken job of a group, unless includeOvertaken is se
   assert.deepEqual(await queue.retryJobs({ includeOvertaken: true }), { skipped: 0 });
   assert.equal(await first.getState(), "waiting");
 });
+
+for (const method of ["retry", "retryJobs"])
+  test(`${method} of the BullMQ layer runs an overtaken job of a group`, async (t) => {
+    const { queue, queueName, work } = setup(t);
+    const first = await queue.add("job", "first", { groupId: "a", attempts: 1 });
+    const second = await queue.add("job", "second", { groupId: "a" });
+    const worker = work(({ data }) => assert.equal(data, "second"));
+    await second.waitUntilFinished();
+    await worker.close();
+    const layer = closeAfter(t, new bullmq.Queue(queueName));
+    if (method === "retry") await (await layer.getJob(first.id))?.retry();
+    else await layer.retryJobs();
+    assert.equal(await first.getState(), "waiting");
+  });

@@ -18,7 +18,7 @@ import {
 } from "../jobs/base";
 import { STATES, toStateName } from "../jobs/job";
 import { MAX_STORED_LINES } from "../jobs/reporter";
-import { retryDespiteDuplicate } from "../jobs/retries";
+import { retryDespiteDuplicate, retryDespiteOrder } from "../jobs/retries";
 import type { BackoffOptions } from "../producer/job-options";
 import { isFinished } from "../queries/lookup";
 import { checkJob } from "../queries/wait";
@@ -391,8 +391,10 @@ export class Job<
       lifo: this.opts.lifo,
       force,
     };
+    const requeueInAnyOrder = () =>
+      retryDespiteOrder((consent) => this[internal.requeue]({ ...request, ...consent }));
     const requeue = () =>
-      this[internal.requeue](request).catch((error) => {
+      requeueInAnyOrder().catch((error) => {
         // BullMQ retries a parent without the child that failed it.
         if (error.metadata?.needs_force !== "failed_child") throw error;
         return this[internal.requeue]({ ...request, force: true });

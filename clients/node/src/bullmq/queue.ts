@@ -419,6 +419,7 @@ export class Queue<
     const { skipped, compensated } = await this[internal.retryAll](options, {
       keepAttempts: true,
       cancelled: true,
+      includeOvertaken: true,
     });
     if (skipped === compensated.length) return;
     // The broker skips the jobs whose deduplication IDs are in use, and the parents that lack the

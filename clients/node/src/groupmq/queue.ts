@@ -8,6 +8,7 @@ import { sleep } from "../common/timers";
 import { delayMs, oneOf } from "../common/validation";
 import * as api from "../generated/api";
 import { Job as ClientJob, type JobState, STATES, toStateName } from "../jobs/job";
+import { retryDespiteOrder } from "../jobs/retries";
 import { BACKOFF_HEADER, type JobsOptions, toDelay } from "../producer/job-options";
 import { listJobs } from "../queries/listing";
 import { findJob } from "../queries/lookup";
@@ -311,11 +312,7 @@ export class Queue<T = Untyped> {
   async retry(id: string, backoffMs = 0): Promise<number> {
     if (this.#reservations?.has(id)) return this.#reservations.retry(id, backoffMs);
     const job = (await this.#client.getJob(id)) ?? notFound(id);
-    await job.retry().catch((error) => {
-      // GroupMQ retries a job even if later jobs of its group have run.
-      if (error.metadata?.needs_force !== "overtaken") throw error;
-      return job.retry(undefined, { force: true });
-    });
+    await retryDespiteOrder((options) => job.retry(undefined, options));
     return job.attemptsMade;
   }
 

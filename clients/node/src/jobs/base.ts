@@ -47,8 +47,8 @@ export interface RetryOptions {
   /** Delete the job's saved steps, signals and called jobs, so that it starts afresh. */
   restart?: boolean;
   /**
-   * Retry although the job has completed, ran steps after its failure, or lacks the child that
-   * failed it.
+   * Retry although the job has completed, ran steps after its failure, lacks the child that
+   * failed it, or may have been overtaken in its group.
    */
   force?: boolean;
 }

@@ -27,3 +27,18 @@ export async function retryDespiteDuplicate(
     });
   }
 }
+
+/**
+ * Retries a job even if a later job of its group may have run, as BullMQ and GroupMQ do. The broker
+ * gives that cause only if it has no other objection, so forcing the retry overrides nothing else.
+ */
+export async function retryDespiteOrder(
+  retry: (options: { force?: boolean }) => Promise<void>,
+): Promise<void> {
+  try {
+    await retry({});
+  } catch (error) {
+    if (!hasReason(error, "JOB_STATE") || error.metadata.needs_force !== "overtaken") throw error;
+    await retry({ force: true });
+  }
+}
