@@ -6,13 +6,28 @@ import functools
 import sys
 import types
 import typing
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Final
 
 import msgspec
 
 _MAX_PARTS: Final = 1_000
 """Ends the search of a generic type whose arguments grow at each level of recursion."""
+
+
+def cached[T](function: Callable[..., T]) -> Callable[..., T]:
+    """Cache a function that takes an annotation, whose metadata need not be hashable."""
+    with_cache = functools.lru_cache(maxsize=1_024)(function)
+
+    @functools.wraps(function)
+    def call(*arguments: Any) -> T:
+        try:
+            hash(arguments)
+        except TypeError:
+            return function(*arguments)
+        return with_cache(*arguments)
+
+    return call
 
 
 def is_alias(annotation: Any) -> bool:

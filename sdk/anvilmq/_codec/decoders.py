@@ -6,7 +6,6 @@ that is decoded separately.
 """
 
 import contextlib
-import functools
 import types
 import typing
 from collections.abc import Callable
@@ -29,7 +28,7 @@ class _Placeholder(type):
         return True
 
 
-@functools.lru_cache(maxsize=1_024)
+@declared_types.cached
 def document_decoder(annotation: Any) -> Decoder:
     """Return the decoder of a whole payload or result."""
     whole = decoder(annotation)
@@ -42,7 +41,7 @@ def document_decoder(annotation: Any) -> Decoder:
     return whole
 
 
-@functools.lru_cache(maxsize=1_024)
+@declared_types.cached
 def decoder(annotation: Any) -> Decoder:
     """Return a cached decoder. Creating one costs about as much as using it 100 times."""
     try:

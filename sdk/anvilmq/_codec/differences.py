@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from anvilmq import _codec, errors
-from anvilmq._codec import declared_types
+from anvilmq._codec import declared_types, unset_fields
 
 _MISSING: Final = object()
 _SEQUENCES: Final = (list, tuple, set, frozenset, deque)
@@ -111,6 +111,8 @@ def _find_in_fields(
             if len(fields) == len(counterparts):
                 counterparts = dict(zip(fields, counterparts.values(), strict=True))
     elif type(sent) is not type(received):
+        if isinstance(sent, Mapping) and _has_fields_for(received, sent):
+            members = []  # This is a conversion, even if the receiver also accepts a dict.
         untyped = (
             isinstance(sent, Mapping) or isinstance(received, Mapping) or _fields(received) is None
         )
@@ -121,6 +123,15 @@ def _find_in_fields(
         counterpart = counterparts.get(name, _MISSING)
         if not is_equal(value, counterpart):
             yield from find(value, counterpart, _part_types(members, name), f"{path}.{name}")
+
+
+def _has_fields_for(instance: object, mapping: Mapping[Any, Any]) -> bool:
+    """Return whether each key of a dict names a field of the instance, possibly by an alias."""
+    fields = _fields(instance) or {}
+    keys = tuple(map(str, mapping))
+    cls: Any = type(instance)
+    names = unset_fields.names_of_keys(cls, keys)
+    return all(name or key in fields for key, name in zip(keys, names, strict=True))
 
 
 def _members_for(value: object, declared: list[Any]) -> list[Any]:

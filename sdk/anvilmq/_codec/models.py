@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq._codec import unset_fields
+from anvilmq._codec import declared_types, unset_fields
 
 _SECRET_MASK: Final = b'"**********"'
 
@@ -86,7 +86,7 @@ def validate(model_type: Any, value: object) -> object:
             raise error from None
 
 
-@functools.lru_cache(maxsize=1_024)
+@declared_types.cached
 def decoder(annotation: Any) -> Callable[[bytes], Any]:
     """Return a JSON decoder that accepts both field names and aliases."""
     from pydantic import TypeAdapter

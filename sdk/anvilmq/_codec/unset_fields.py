@@ -171,7 +171,7 @@ def _members(value: Any, keys: list[str]) -> list[tuple[str, Any]]:
         return [(key, value.get(by_key.get(key))) for key in keys]
     extra = getattr(value, "__pydantic_extra__", None) or {}
     cls: Any = type(value)
-    names = _names_of_keys(cls, tuple(keys))
+    names = names_of_keys(cls, tuple(keys))
     return [
         (name, getattr(value, name, None) if name else extra.get(key))
         for key, name in zip(keys, names, strict=True)
@@ -179,7 +179,7 @@ def _members(value: Any, keys: list[str]) -> list[tuple[str, Any]]:
 
 
 @functools.lru_cache(maxsize=1_024)
-def _names_of_keys(cls: Any, keys: tuple[str, ...]) -> list[str]:
+def names_of_keys(cls: Any, keys: tuple[str, ...]) -> list[str]:
     """Return the field that each key stands for, or an empty string if it stands for none."""
     names = _field_names(cls)
     by_name = dict(zip(names, names, strict=True))

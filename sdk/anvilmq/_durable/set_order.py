@@ -12,7 +12,6 @@ have, and later runs restore it.
 import asyncio
 import copy
 import dataclasses
-import functools
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
@@ -157,15 +156,8 @@ def restore(value: Any, orders: list[list[int]]) -> Any:
     return _replace_sets(value, restore_order, {})
 
 
+@declared_types.cached
 def may_have_sets(declared_type: Any) -> bool:
-    try:
-        return _has_sets(declared_type)
-    except TypeError:  # The metadata of an annotation need not be hashable.
-        return True
-
-
-@functools.lru_cache(maxsize=1_024)
-def _has_sets(declared_type: Any) -> bool:
     reached = [declared_type]
     for annotation in reached:  # The list grows during the loop.
         kind = declared_types.class_of(annotation)

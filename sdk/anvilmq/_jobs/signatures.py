@@ -89,10 +89,12 @@ def _may_be_a_job(fn: Callable[..., Any], parameter: inspect.Parameter) -> bool:
     has_job_name = _JOB_NAME.search(parameter.name) is not None
     if parameter.annotation is parameter.empty:
         return has_job_name
+    if "Job" in str(parameter.annotation):
+        return True  # An application may describe the job with a class of its own.
     try:
         annotation = type_hints.resolve(fn, parameter.name, "")
     except TypeError:  # It is imported only for type checking, or is defined later.
-        return has_job_name or "Job" in str(parameter.annotation)
+        return has_job_name
     return any(map(_accepts_job, declared_types.plain_members(annotation)))
 
 

@@ -123,6 +123,10 @@ class Reporting(Protocol):
     def log(self, line: str) -> None: ...
 
 
+class AppJob:
+    id: str
+
+
 def define(app, signature):
     exec(f"@app.job(queue='q')\ndef add({signature}): ...", {**globals(), "app": app})
 
@@ -148,6 +152,7 @@ def test_handler_that_would_get_the_job_as_its_first_value_is_rejected(app, sign
         "x: Job | None",
         "x: Context",
         "x: Reporting",
+        "job: AppJob",
         "x: object",
     ],
 )
