@@ -69,9 +69,9 @@ class DurableCalls:
         Raises:
             StepFailed: The step failed with an exception that cannot be rebuilt in later runs.
             ValueError: The name is invalid, or this run has already used it.
-            PayloadInvalid: The result cannot be encoded, or does not match the annotation. Only
-                nested steps and handlers with `strict=False` get this error. Otherwise the job is
-                held, and the step does not run again.
+            PayloadInvalid: The result does not match the annotation. The step is saved, and does
+                not run again. Nested steps and handlers with `strict=False` also get this error if
+                the result cannot be encoded, which otherwise holds the job.
             PayloadTooLarge: The result exceeds 256 KiB.
             CheckpointLimit: The job has reached 2,500 checkpoints or 2 MiB.
         """

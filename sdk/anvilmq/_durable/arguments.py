@@ -6,18 +6,23 @@ arguments.
 
 Arguments may differ between runs, for example if one is the current time, so a different hash
 proves nothing. An item has *moved* only if a name has lost its saved arguments, and another name
-has them.
+has them. The two names must differ only in their numbers, because steps such as "close-yesterday"
+and "open-today" can get each other's arguments without being a loop.
+
+A move is harmless if both names now stand for items that are done, and return the results that
+those items had. For example, a finished loop whose steps return None may come in any order.
 """
 
 import functools
 import hashlib
 import itertools
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import date
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -28,6 +33,7 @@ _MAX_VALUES: Final = 64
 """A hash covers this many values, so that a large argument costs no more than a small one."""
 _MAX_TEXT: Final = 2_048
 _SCALARS: Final = frozenset((int, float, bool, type(None), UUID, Decimal))
+_NUMBER: Final = re.compile(r"\d+")
 
 _encode: Final = msgspec.json.Encoder().encode
 
@@ -78,13 +84,29 @@ def _field_values(record: Any) -> Any:
     return [getattr(record, name) for name in record.__dataclass_fields__]
 
 
+class _Item(NamedTuple):
+    loop: str
+    arguments_hash: int
+
+
+class _Work(NamedTuple):
+    """A step or call of a numbered loop.
+
+    Attributes:
+        is_settled: Whether its item is done, and has had the result that is saved under this name.
+    """
+
+    name: str
+    is_settled: bool
+
+
 class Moves:
     """Compares the arguments of one run with the saved ones."""
 
     def __init__(self, stored: Iterable[types.Checkpoint]) -> None:
         # A step that will be tried again has no outcome yet, so its name may take another item.
         self._saved = {
-            (old.kind, old.name): old.arguments_hash
+            (old.kind, old.name): old
             for old in stored
             if old.arguments_hash
             and (
@@ -92,21 +114,54 @@ class Moves:
                 or old.status == types.CHECKPOINT_STATUS_FAILED
             )
         }
-        self._former_names: dict[int, str] = {}
-        self._new_names: dict[int, str] = {}
+        self._former_places: dict[_Item, _Work] = {}
+        self._new_places: dict[_Item, _Work] = {}
 
     def note(
         self, kind: types.CheckpointKind, name: str, arguments_hash: int
     ) -> tuple[str, str] | None:
-        """Record a name's arguments. If an item has moved, return its old and new names."""
-        saved_hash = self._saved.get((kind, name), 0)
-        if not self._saved or arguments_hash == saved_hash:
+        """Record a name's arguments. After a harmful move, return the old and the new name."""
+        saved = self._saved.get((kind, name))
+        if not self._saved or (saved is not None and saved.arguments_hash == arguments_hash):
             return None
-        if arguments_hash in self._former_names:
-            return self._former_names[arguments_hash], name
-        if saved_hash in self._new_names:
-            return name, self._new_names[saved_hash]
-        self._new_names[arguments_hash] = name
-        if saved_hash:
-            self._former_names[saved_hash] = name
+        loop = _loop_of(name)
+        item = _Item(loop, arguments_hash)
+        is_settled = saved is not None and _result(item, saved) in self._results
+        work = _Work(name, is_settled)
+        moves = []
+        if item in self._former_places:
+            moves.append((self._former_places[item], work))
+        if saved is not None:
+            former_item = _Item(loop, saved.arguments_hash)
+            if former_item in self._new_places:
+                moves.append((work, self._new_places[former_item]))
+            _remember(self._former_places, former_item, work)
+        _remember(self._new_places, item, work)
+        for old, new in moves:
+            if not (old.is_settled and new.is_settled):
+                return old.name, new.name
         return None
+
+    @functools.cached_property
+    def _results(self) -> set[tuple[_Item, str, bytes]]:
+        """The result of each item that has one. A failure or an unfinished call has none."""
+        return {
+            _result(_Item(_loop_of(old.name), old.arguments_hash), old)
+            for old in self._saved.values()
+            if old.content_type
+        }
+
+
+def _loop_of(name: str) -> str:
+    """Return what the names in a numbered loop have in common."""
+    return _NUMBER.sub("#", name.partition(" (round ")[0])
+
+
+def _result(item: _Item, saved: types.Checkpoint) -> tuple[_Item, str, bytes]:
+    return item, saved.content_type, saved.value
+
+
+def _remember(places: dict[_Item, _Work], item: _Item, work: _Work) -> None:
+    """Record the place of an item. If it occurs several times, prefer an unsettled place."""
+    if item not in places or places[item].is_settled:
+        places[item] = work

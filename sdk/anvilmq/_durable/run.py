@@ -206,8 +206,8 @@ class DurableRun:
         if moved := self._moves.note(kind, name, arguments_hash):
             saved_name, new_name = moved
             self.report_difference(
-                f"{new_name!r} has the arguments that an earlier run gave to {saved_name!r}, so some items would run twice "
-                "and others never. Restore their order for this job, and name new jobs' steps by the key of each item. "
+                f"{new_name!r} has the arguments that an earlier run gave to {saved_name!r}, so an item could run twice, "
+                "be skipped or get another's result. Restore their order for this job, and name new jobs' steps by the key of each item. "
                 f"To accept that for this job instead, run `anvilmq job continue {self.attempt.job_id}`."
             )
 

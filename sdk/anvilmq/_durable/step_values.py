@@ -4,10 +4,10 @@ The step's work is done, so it is saved in any case and never repeats. The probl
 as a parameter of its content type, because no later run has the original value to compare with.
 """
 
-import functools
 from typing import Any, Final, Literal
 
 from anvilmq import _codec, errors
+from anvilmq._codec import declared_types
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._durable.run import DurableRun
 from anvilmq._transport.routines import Routine
@@ -28,14 +28,15 @@ def encode(
     """Return the data and the content type to save."""
     definition = run.attempt.definition
     subject = f"the result of step {name!r}"
+    # Each run of a held job would repeat the step that contains a nested one.
+    is_strict = definition.strict and not is_nested
     # A job that an earlier release started keeps the rules that it began with.
-    rejects_changes = definition.strict and run.replay.history.has_hashes
+    rejects_changes = is_strict and run.replay.history.has_hashes
     encoder = _encoder(run.attempt.delivery.name, result_type, rejects_changes)
     try:
         data, content_type = encoder.encode(value, definition.app.codec)
     except errors.PayloadInvalid as error:
-        # Each run of a held job would repeat the step that contains a nested one.
-        if is_nested or not _can_hold(run):
+        if not (is_strict and run.saves_outcomes):
             message = f"{subject}: {error.message}"
             raise run.permanent(errors.PayloadInvalid(error.path, message)) from error
         run.warn(f"{subject} cannot be saved unchanged: {error}")
@@ -55,7 +56,7 @@ def encode(
     return data, content_type
 
 
-@functools.lru_cache(maxsize=1_024)
+@declared_types.cached
 def _encoder(job_name: str, result_type: Any, rejects_changes: bool) -> CheckedEncoder:
     role: Literal["step", "result"] = "step" if rejects_changes else "result"
     return CheckedEncoder(role, f"a step of {job_name}", lambda: result_type, strict=False)
@@ -68,7 +69,6 @@ def decode(
     result_type: Any,
     *,
     is_first: bool,
-    is_nested: bool,
 ) -> Routine[Any]:
     """Return a saved result. `is_first` is whether this run has just saved it."""
     subject = f"the result of step {name!r}"
@@ -86,12 +86,7 @@ def decode(
                 "then run `anvilmq job continue ID` to use the saved JSON. To run the step "
                 "again, rename it first."
             )
-    raises_error = is_first and (is_nested or not _can_hold(run))
-    return run.decode_result(subject, saved.value, content_type, result_type, is_first=raises_error)
-
-
-def _can_hold(run: DurableRun) -> bool:
-    return run.attempt.definition.strict and run.saves_outcomes
+    return run.decode_result(subject, saved.value, content_type, result_type, is_first=is_first)
 
 
 def _encode_changed(value: object, problem: str, codec: _codec.Codec | None) -> tuple[bytes, str]:

@@ -96,9 +96,7 @@ class StepCall:
         else:
             saved = yield from self._try_until_done(failure.tries if failure else 0)
         return (
-            yield from step_values.decode(
-                run, name, saved, self._result_type, is_first=is_first, is_nested=self._is_nested
-            )
+            yield from step_values.decode(run, name, saved, self._result_type, is_first=is_first)
         )
 
     def _try_until_done(self, tries: int) -> Routine[wire.StepResult]:

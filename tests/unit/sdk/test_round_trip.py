@@ -414,6 +414,54 @@ def test_value_whose_type_is_not_declared_is_still_converted(value, annotation, 
     assert round_trip(value, annotation) == received
 
 
+@dataclass
+class Shipment:
+    id: UUID
+    parcels: int = 1
+
+
+class CamelShipment(msgspec.Struct, rename="camel"):
+    order_id: int
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation", "received"),
+    [
+        ({"id": str(UUID(int=1))}, Shipment | dict[str, Any], Shipment(UUID(int=1))),
+        ({"id": str(UUID(int=1))}, Shipment | dict[str, str], Shipment(UUID(int=1))),
+        ({"orderId": 1}, CamelShipment | dict[str, int], CamelShipment(1)),
+        ({"other": 1}, Shipment | dict[str, Any], {"other": 1}),
+    ],
+)
+def test_dict_is_converted_to_the_class_in_a_union_that_has_its_keys(value, annotation, received):
+    assert round_trip(value, annotation) == received
+
+
+def test_dict_that_would_lose_a_key_to_the_class_in_a_union_is_rejected():
+    with pytest.raises(PayloadInvalid, match="dict arrives as Shipment"):
+        round_trip({"id": str(UUID(int=1)), "note": "fragile"}, Shipment | dict[str, Any])
+
+
+type Millis = Annotated[int, {"unit": "ms"}]
+type Payment = Annotated[Cash | Cheque, Field(discriminator="kind"), ["unhashable"]]
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation"),
+    [(5, Millis), (5, Millis | None), ([5], list[Millis]), (Cheque(amount=1), Payment)],
+)
+async def test_alias_may_have_metadata_that_is_not_hashable(app, value, annotation):
+    def echo(args: annotation) -> annotation:
+        return args
+
+    @app.job(queue="q", max_attempts=1)
+    async def work(job: anvilmq.Job, args: annotation) -> annotation:
+        return await job.step("echo", echo, args)
+
+    async with testing.env(app):
+        assert await (await work.add(value)).result() == value
+
+
 def test_time_that_a_change_of_the_clocks_repeats_is_accepted():
     repeated = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
     assert round_trip(repeated, datetime).isoformat() == "2030-10-27T02:30:00+01:00"

@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import dataclasses
+import datetime as dt
 import functools
 import itertools
 import pathlib
@@ -46,16 +47,18 @@ ITEMS = {
 }
 
 
-def numbered_loop(shop, orders, to_item=str):
+def numbered_loop(shop, orders, to_item=str, *, has_results=True):
     """Return a handler that mails two readers, waits, and mails the rest."""
+
+    def mail(key, _item):
+        shop.effects.append(key)
+        return f"receipt of {key}" if has_results else None
 
     async def announce(job: Job) -> None:
         for index, key in enumerate(orders[shop.version - 1]):
             if index == 2:
                 await job.wait_for_signal("go")
-            await job.step(
-                f"mail-{index}", lambda _, key=key: shop.effects.append(key), to_item(key)
-            )
+            await job.step(f"mail-{index}", lambda item, key=key: mail(key, item), to_item(key))
 
     return announce
 
@@ -75,6 +78,67 @@ async def test_no_order_of_a_numbered_loop_repeats_or_skips_an_item(shop, order)
         await shop.resume(handle, 2)
         assert len(set(shop.effects)) == len(shop.effects)
         assert await handle.state() == ("completed" if order.startswith("ab") else "delayed")
+
+
+@pytest.mark.parametrize("order", ["".join(keys) for keys in itertools.permutations("abcd")])
+async def test_loop_without_results_is_held_only_if_it_would_repeat_or_skip_an_item(shop, order):
+    async with shop.started(numbered_loop(shop, ["abcd", order], has_results=False)) as handle:
+        await shop.resume(handle, 2)
+        if order.startswith(("ab", "ba")):
+            assert (await handle.state(), sorted(shop.effects)) == ("completed", list("abcd"))
+        else:
+            assert await handle.state() == "delayed"
+            assert len(set(shop.effects)) == len(shop.effects)
+
+
+@pytest.mark.parametrize("order", ["".join(keys) for keys in itertools.permutations("abc")])
+@pytest.mark.parametrize("source", ["step", "call"])
+async def test_finished_loop_without_results_may_change_its_order(shop, order, source):
+    @shop.app.job(queue="q")
+    async def copy_file(path: str) -> None:
+        shop.effects.append(path)
+
+    def start(job, name, path):
+        if source == "step":
+            return job.step(name, shop.effects.append, path)
+        return job.call(name, copy_file.spec(path))
+
+    async def publish(job: Job) -> None:
+        paths = "abc" if shop.version == 1 else order
+        await asyncio.gather(
+            *(start(job, f"copy-{index}", path) for index, path in enumerate(paths))
+        )
+        await job.wait_for_signal("go")
+        await shop.step(job, "report")
+
+    async with shop.started(publish) as handle:
+        assert await shop.resume(handle, 2) == ""
+        assert sorted(shop.effects) == ["a", "b", "c", "report"]
+
+
+@pytest.mark.parametrize("order", ["bc", "ca"])
+async def test_job_is_held_if_a_saved_step_would_hide_a_new_item(shop, order):
+    async def announce(job: Job) -> None:
+        for index, reader in enumerate("ab" if shop.version == 1 else order):
+            await job.step(f"mail-{index}", shop.effects.append, reader)
+        await job.wait_for_signal("go")
+
+    async with shop.started(announce) as handle:
+        assert "has the arguments" in await shop.resume(handle, 2)
+
+
+async def test_steps_outside_a_numbered_loop_may_get_each_others_arguments(shop):
+    async def roll_over(job: Job) -> None:
+        today = dt.date(2030, 1, shop.version)
+        yesterday = today - dt.timedelta(days=1)
+        await job.step("close-yesterday", shop.effects.append, yesterday.isoformat())
+        await job.step("open-today", shop.effects.append, today.isoformat())
+        await job.wait_for_signal("go")
+        await shop.step(job, "report")
+
+    async with shop.started(roll_over) as handle:
+        assert await shop.resume(handle, 2) == ""
+        assert shop.effects == ["2029-12-31", "2030-01-01", "report"]
 
 
 async def test_held_loop_continues_when_its_order_is_restored(shop):

@@ -11,7 +11,7 @@ from typing import Self
 import pytest
 from pydantic import BaseModel
 
-from anvilmq import Job, JobFailed, testing
+from anvilmq import Job, JobFailed, PayloadInvalid, testing
 from anvilmq.admin import Admin
 from anvilmq_proto.v1.job_service_pb2 import PromoteJobRequest
 from tests.unit.sdk.durable.deployment import Deployment
@@ -146,7 +146,6 @@ def refund_handler(shop, value, annotations):
         ({"rate": math.nan}, dict, "changed ($.rate: JSON cannot represent nan)"),
         (uuid.UUID(int=1), str | uuid.UUID, "changed ($: UUID arrives as str)"),
         (object(), object, "could not be saved ($: object cannot be encoded"),
-        ("text", Refund, "Expected `object`, got `str`"),
     ],
 )
 async def test_result_that_would_change_holds_the_job(shop, value, annotation, reason):
@@ -164,10 +163,38 @@ async def test_corrected_annotation_decodes_the_saved_result_after_continue(shop
     assert shop.effects == ["refund"]
 
 
-async def test_annotation_that_accepts_a_mismatched_result_ends_the_hold(shop):
-    async with shop.started(refund_handler(shop, "text", {1: Refund, 2: str})) as handle:
-        assert await shop.resume(handle, 2) == ""
-        assert await handle.result() == "'text'"
+async def test_handler_can_catch_a_mismatched_result_in_every_run(shop):
+    def refund() -> Refund:
+        shop.effects.append("refund")
+        return {"error": "unknown order"}
+
+    async def work(job: Job) -> str:
+        with pytest.raises(PayloadInvalid, match="missing required field `total`"):
+            await job.step("refund", refund)
+        await job.wait_for_signal("go")
+        return "refunded manually"
+
+    async with shop.started(work) as handle:
+        assert await shop.resume(handle, 1) == ""
+        assert await handle.result() == "refunded manually"
+    assert shop.effects == ["refund"]
+
+
+async def test_retry_decodes_a_mismatched_result_without_repeating_its_step(shop):
+    async def work(job: Job) -> str:
+        annotation = Refund if shop.version == 1 else str
+
+        def refund() -> annotation:
+            shop.effects.append("refund")
+            return "text"
+
+        return await job.step("refund", refund)
+
+    async with shop.started(work, max_attempts=3) as handle:
+        assert await handle.state() == "failed"
+        shop.version = 2
+        await handle.retry()
+        assert await handle.result() == "text"
     assert shop.effects == ["refund"]
 
 
@@ -197,7 +224,23 @@ async def test_step_without_an_annotation_returns_plain_json(shop):
         assert await handle.result() == "[1, {'total': 5}]"
 
 
-async def test_nested_step_fails_the_job_so_that_the_outer_step_does_not_repeat(shop):
+@pytest.mark.parametrize(
+    ("value", "annotation", "expected"),
+    [
+        (PartialRefund(5, 10), Refund, "Refund(total=5)"),
+        (uuid.UUID(int=1), str | uuid.UUID, "'00000000-0000-0000-0000-000000000001'"),
+    ],
+)
+async def test_nested_step_gets_the_changed_result(shop, value, annotation, expected):
+    async def work(job: Job) -> str:
+        return await job.step("outer", refund_handler(shop, value, {1: annotation}), job)
+
+    async with shop.started(work) as handle:
+        assert await handle.result() == expected
+    assert shop.effects == ["refund"]
+
+
+async def test_nested_step_with_nan_fails_the_job_so_that_the_outer_step_does_not_repeat(shop):
     async def work(job: Job) -> None:
         async def outer():
             shop.effects.append("outer")
