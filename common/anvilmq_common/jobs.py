@@ -20,6 +20,11 @@ SLOT_DIGEST_LENGTH: Final = 32
 _MAX_DOUBLINGS: Final = 40
 
 
+def without_unset_marks(data: bytes) -> bytes:
+    """Return JSON as a sender that does not mark unset fields would have written it."""
+    return data.replace(UNSET_MARK, b'":')
+
+
 def backoff_ms(delay_ms: int, max_delay_ms: int, failures: int, *, is_exponential: bool) -> int:
     """Return the delay after a number of failed attempts, which starts at 1, before jitter reduces
     it (rule 1.6).

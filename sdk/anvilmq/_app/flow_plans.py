@@ -16,6 +16,7 @@ from anvilmq._transport.routines import blocking
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle
 from anvilmq.graphs import Graph, Pipeline, Shape, Step
+from anvilmq_common.jobs import without_unset_marks
 from anvilmq_proto.v1 import types_pb2
 
 Flow = Spec[Any] | Graph | Pipeline
@@ -48,8 +49,22 @@ class Plan(NamedTuple):
             self.put(outline, [_outline(spec, payloads) for spec in self.specs])
             if outline.HasField("graph"):
                 outline.graph.match_key_only = False
+                _remove_unset_marks(outline.graph)
             structure = outline.SerializeToString(deterministic=True)
             root.call_digest = call_digests.half(b"".join(payloads)) + call_digests.half(structure)
+
+
+def _remove_unset_marks(graph: types_pb2.Graph) -> None:
+    """Ignore which fields of a graph's models were set, as the digest of a payload does."""
+
+    def unmarked(text: str) -> str:
+        return without_unset_marks(text.encode()).decode()
+
+    graph.result_json = unmarked(graph.result_json)
+    for step in (*graph.steps, *graph.finally_steps):
+        step.for_each_json = unmarked(step.for_each_json)
+        if step.HasField("template"):
+            step.template.parameters_json = unmarked(step.template.parameters_json)
 
 
 def _outline(spec: Spec[Any], payloads: list[bytes]) -> Spec[Any]:
@@ -67,7 +82,8 @@ def _outline(spec: Spec[Any], payloads: list[bytes]) -> Spec[Any]:
             call_digests.of_payload(call_digests.sort_sets(parsed, value), ref.app.codec)
         )
     except Exception:  # noqa: BLE001 - validators are user code, and a payload with references need not fit its type
-        payloads.append(call_digests.half(job.data))
+        is_json = job.content_type in ("", _codec.JSON)
+        payloads.append(call_digests.half(without_unset_marks(job.data) if is_json else job.data))
     return msgspec.structs.replace(
         spec,
         job=EncodedJob(b"", call_digests.of_changes(spec.job.spec, ref._encoded_defaults)),  # noqa: SLF001

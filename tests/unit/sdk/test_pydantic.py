@@ -20,6 +20,8 @@ from pydantic import (
 from pydantic.alias_generators import to_camel
 
 from anvilmq import Anvil, Graph, Job, PayloadInvalid, _codec, testing
+from anvilmq.errors import IdempotencyKeyReused
+from anvilmq.graphs import Template
 
 
 class Cleanup(BaseModel, alias_generator=to_camel):
@@ -247,6 +249,33 @@ async def test_keys_and_signals_of_the_previous_release_still_match(app):
         assert second.id == first.id
         await first.signal("edit", released)
         assert (await first.signal("edit", Changes(title="Final"))).existing
+
+
+@pytest.mark.parametrize("place", ["items", "parameters", "result", "payload"])
+async def test_keyed_graph_of_the_previous_release_still_matches(app, place):
+    def build(changes):
+        graph = Graph("update", idempotency_key="k")
+        job = app.ref("q", "update", tuple[Changes, int])
+        first = graph.step("first", app.ref("q", "count"), 1)
+        match place:
+            case "items":
+                graph.step("update", app.ref("q", "update"), for_each=[changes])
+            case "parameters":
+                graph.step("update", Template("inner", {"changes": changes}))
+            case "result":
+                graph.set_result(changes)
+            case "payload":
+                graph.step("update", job, (changes, first.result))
+        return graph
+
+    async with testing.env(app):
+        await app.store_template(
+            "inner", app.ref("q", "update").spec(None), parameters={"changes": dict}
+        )
+        await app.add_flow(build({"title": "Final", "owner": None, "folder": None}))
+        assert (await app.add_flow(build(Changes(title="Final")))).existing
+        with pytest.raises(IdempotencyKeyReused):
+            await app.add_flow(build(Changes(title="Draft")))
 
 
 def test_unset_field_of_another_version_of_the_model_is_ignored():

@@ -25,7 +25,7 @@ from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.protocol import Administered, Applied
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
-from anvilmq_common.jobs import UNSET_MARK
+from anvilmq_common.jobs import without_unset_marks
 
 
 def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
@@ -78,16 +78,12 @@ def _arrival_time_ms(tx: Transaction, stored: Sequence[Checkpoint]) -> int:
 
 def _has_same_content(earlier: Checkpoint, sent: Checkpoint) -> bool:
     """Return whether two inputs have the same value, content type and signal name."""
+    # Ignore which fields were set, because a sender may be upgraded between two repetitions.
     return (
-        _without_marks(earlier.value) == _without_marks(sent.value)
+        without_unset_marks(earlier.value) == without_unset_marks(sent.value)
         and earlier.content_type == sent.content_type
         and earlier.signal == sent.signal
     )
-
-
-def _without_marks(value: bytes) -> bytes:
-    """Ignore which fields were set, because a sender may be upgraded between two repetitions."""
-    return value.replace(UNSET_MARK, b'":')
 
 
 def _store_input(
