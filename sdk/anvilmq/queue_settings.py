@@ -107,7 +107,6 @@ def from_message(config: pb.QueueConfig) -> QueueSettings:
         rate_limit=rate_limits.from_message(config.rate_limit),
         max_jobs=config.max_jobs,
         defaults=options.from_policy(config.defaults),
-        max_completed=max_completed(config),
         max_failed=config.max_failed,
         group_concurrency=config.group_concurrency,
         group_rate_limit=rate_limits.from_message(config.group_rate_limit),
@@ -116,6 +115,9 @@ def from_message(config: pb.QueueConfig) -> QueueSettings:
         ),
         ordering_delay=timedelta(milliseconds=config.ordering_delay_ms),
     )
+    # The broker omits the default count beside a time, because an explicit one protects the jobs.
+    if config.HasField("max_completed"):
+        settings["max_completed"] = config.max_completed
     if config.dead_letter_queue or config.dead_letter_job:
         settings["dead_letter_queue"], settings["dead_letter_job"] = (
             config.dead_letter_queue,

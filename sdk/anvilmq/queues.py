@@ -35,7 +35,8 @@ class QueueInfo(msgspec.Struct, frozen=True):
     """A snapshot of a queue.
 
     Attributes:
-        settings: Every setting, in the form that `Queue.update` accepts.
+        settings: The settings, in the form that `Queue.update` accepts. `max_completed` is omitted
+            if the queue sets a retention time but no count.
         counts: Number of jobs in each state, such as "waiting". A delayed job counts as delayed
             until it starts.
         rate_limited_until: When the next job can start, if a rate limit is holding the queue back.

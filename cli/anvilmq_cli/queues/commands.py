@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Unpack
+from typing import TYPE_CHECKING, Annotated, Final, Unpack
 
 from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging, restore_hold
@@ -17,6 +17,9 @@ from anvilmq_common import time_text
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
+
+_PREVIOUS_COUNT_WITH_TIME: Final = 10_000
+"""How many completed jobs a 0.11 broker keeps in a queue that sets only a retention time."""
 
 
 async def list_queues(cli: Cli, *, prefix: NamePrefix = None, **flags: Unpack[PageFlags]) -> None:
@@ -103,8 +106,26 @@ async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> 
                 current = await _fetch(admin, queue)
                 request.config.CopyFrom(queue_flags.to_config(flags, current.config.defaults))
                 request.if_revision = current.revision
+                await _require_kept_jobs(admin, current, request.config)
         with queue_flags.naming_flags():
             _print(cli, (await admin.update_queue(request)).queue)
+
+
+async def _require_kept_jobs(
+    admin: Admin, current: pb.queue.Queue, changes: pb.queue.QueueConfig
+) -> None:
+    """Refuse a first retention time for which the previous release would delete completed jobs."""
+    from anvilmq.queue_settings import max_completed
+    from anvilmq.rpc.connection import versions
+
+    had_time = current.config.defaults.HasField("retain_completed_ms")
+    gets_time = changes.defaults.HasField("retain_completed_ms") and not had_time
+    default_count = max_completed(pb.queue.QueueConfig())
+    has_count = changes.HasField("max_completed") or current.config.max_completed != default_count
+    if gets_time and not has_count and current.counts.completed > _PREVIOUS_COUNT_WITH_TIME:
+        info = await admin.get_server_info(pb.system.GetServerInfoRequest())
+        kept = f"keeping over {_PREVIOUS_COUNT_WITH_TIME:,} completed jobs"
+        versions.require(info.version, [f"{kept} with a time but no --max-completed"])
 
 
 async def apply(cli: Cli, files: Files, *, dry_run: DryRun = False) -> int:

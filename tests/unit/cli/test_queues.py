@@ -4,6 +4,10 @@ import re
 
 import pytest
 
+from anvilmq.admin import Admin
+from anvilmq_cli.queues import commands
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
+
 SPEC = """
 name: mail
 paused: true
@@ -158,3 +162,28 @@ def test_retention_time_keeps_the_default_count(shell, broker):
     assert re.search(r"Max completed:? +1000000", shell.run("queue get mail").out)
     exported = shell.run("queue get mail -o yaml").out
     assert "unchanged" in shell.run("queue apply -", stdin=exported).out
+
+
+@pytest.mark.parametrize(
+    ("version", "completed", "flags", "is_refused"),
+    [
+        ("0.11.0", 2, "", True),
+        ("0.11.0", 2, "--max-completed 5", False),
+        ("0.11.0", 1, "", False),
+        ("0.12.0", 2, "", False),
+    ],
+)
+def test_retention_time_is_refused_if_the_previous_broker_would_delete_jobs(
+    shell, broker, monkeypatch, version, completed, flags, is_refused
+):
+    async def get_server_info(admin, request):
+        return GetServerInfoResponse(version=version)
+
+    monkeypatch.setattr(Admin, "get_server_info", get_server_info)
+    monkeypatch.setattr(commands, "_PREVIOUS_COUNT_WITH_TIME", 1, raising=False)
+    for _ in range(completed):
+        broker.add()
+        broker.complete(broker.claim())
+    result = shell.run(f"queue set mail --retain-completed 7d {flags}")
+    assert ("--max-completed needs a broker of version 0.12" in result.err) is is_refused
+    assert ("retainCompletedMs" in config(shell).get("defaults", {})) is not is_refused

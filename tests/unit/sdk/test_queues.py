@@ -35,6 +35,14 @@ async def test_settings_round_trip_and_can_be_cleared(harness):
     assert (await queue.info()).settings["max_completed"] == 1_000_000
 
 
+async def test_sending_back_the_settings_adds_no_count_to_a_retention_time(harness):
+    queue = harness.app.queue("mail")
+    settings = (await queue.update(defaults={"retain_completed": "30d"})).settings
+    assert "max_completed" not in settings
+    assert (await queue.update(**settings)).settings == settings
+    assert (await queue.update(max_completed=1_000_000)).settings["max_completed"] == 1_000_000
+
+
 @pytest.mark.parametrize(
     ("settings", "error", "message"),
     [
