@@ -22,7 +22,7 @@ from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_common import time_text
 from anvilmq_monitoring import undone_ticks
-from anvilmq_monitoring.problems import broker_rules, listing, snapshot
+from anvilmq_monitoring.problems import listing, snapshot
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
@@ -157,7 +157,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
     # `names` are the findings to report as skipped if the broker refuses the check. The list is
     # empty for a check that prints nothing unless it finds a problem.
     for names, check in (
-        (["storage", "workers", "attempts", "schedules"], partial(_check_work, info)),
+        (["workers", "attempts", "schedules"], partial(_check_work, info)),
         ([], partial(check_restore, info)),
         ([], partial(check_unknown_ticks, info)),
         ([], partial(_check_templates, info.now_at_ms)),
@@ -204,8 +204,12 @@ async def _check_work(info: system.GetServerInfoResponse, admin: Admin) -> Async
     try:
         state = await snapshot.read(admin, info)
     except errors.PermissionDenied:
-        # Every token can see that the broker is on hold.
-        for finding in problem_findings.of_problems(list(broker_rules.of_availability(info))):
+        # Every token can see that the broker is on hold, and the admin scope can read its storage.
+        storage = await snapshot.read_storage(admin)
+        state = snapshot.Snapshot(info, storage, queues=[], schedulers=[], approvals=[])
+        for finding in problem_findings.of_problems(listing.find(state)):
+            yield finding
+        async for finding in _check_storage(admin, state):
             yield finding
         raise
     problems = listing.find(state)
@@ -215,16 +219,22 @@ async def _check_work(info: system.GetServerInfoResponse, admin: Admin) -> Async
         *_mention_undone_ticks(state.schedulers),
     ):
         yield finding
-    if state.storage is None:
-        yield Finding("storage", "skipped", "the token cannot read every queue", _SCOPE_REMEDY)
-    else:
-        if not state.storage.disk_full:
-            yield _check_space(state.storage)
-        async for finding in check_backups(admin, info, state.storage):
-            yield finding
+    async for finding in _check_storage(admin, state):
+        yield finding
     kept = [job for queue in state.queues for job in await _jobs_in_restart_grace(admin, queue)]
     if kept:
         yield _restart_grace_warning(kept, info.now_at_ms)
+
+
+async def _check_storage(admin: Admin, state: snapshot.Snapshot) -> AsyncIterator[Finding]:
+    """Yield the findings about the disk and the backups that the list of problems lacks."""
+    if state.storage is None:
+        yield Finding("storage", "skipped", "the token cannot read every queue", _SCOPE_REMEDY)
+        return
+    if not state.storage.disk_full:
+        yield _check_space(state.storage)
+    async for finding in check_backups(admin, state.info, state.storage):
+        yield finding
 
 
 def _check_space(storage: system.GetStorageInfoResponse) -> Finding:

@@ -71,7 +71,7 @@ async def read(
         fetch(admin.list_queues, queue_request),
         fetch(admin.list_schedulers, ListSchedulersRequest(omit_healthy=True)),
         fetch(admin.list_approvals, ListApprovalsRequest()),
-        _read_storage(admin),
+        read_storage(admin),
     )
     queues = [queue for page in queue_pages for queue in page.queues]
     await _complete_failures(admin, queues, info.now_at_ms)
@@ -110,7 +110,8 @@ def note_latest_failure(queue: queue_api.Queue, job: Job, now_ms: int) -> None:
         )
 
 
-async def _read_storage(admin: Admin) -> system_api.GetStorageInfoResponse | None:
+async def read_storage(admin: Admin) -> system_api.GetStorageInfoResponse | None:
+    """Return the state of a broker's disk and backups, or None if the token may not read it."""
     try:
         return await admin.get_storage_info(system_api.GetStorageInfoRequest(skip_counts=True))
     except errors.PermissionDenied:

@@ -241,6 +241,29 @@ def test_strict_fails_if_the_token_cannot_read_the_queues(shell, broker):
     assert shell.run("doctor --strict").code == 1
 
 
+@pytest.mark.parametrize(
+    ("storage", "check"),
+    [
+        (GetStorageInfoResponse(last_backup_error="the bucket is gone"), "backup"),
+        (GetStorageInfoResponse(disk_full=True), "storage"),
+        (GetStorageInfoResponse(database_bytes=1, disk_free_bytes=1), "storage"),
+    ],
+)
+def test_storage_is_checked_although_the_token_cannot_read_the_queues(
+    shell, broker, monkeypatch, storage, check
+):
+    async def get_storage_info(admin, request):
+        return storage
+
+    monkeypatch.setattr(Admin, "get_storage_info", get_storage_info)
+    broker.inject("ListQueues", errors.PermissionDenied("the token lacks the read scope"))
+    result = shell.run("doctor -o json")
+    statuses = [(finding["check"], finding["status"]) for finding in result.json["checks"]]
+    assert result.code == 1
+    assert (check, "failed") in statuses
+    assert ("workers", "skipped") in statuses
+
+
 def test_json_has_each_field_of_a_problem(shell, broker):
     broker.add("mial")
     broker.advance(90)
