@@ -109,7 +109,11 @@ def compare(name: str, systems: dict[str, System], options: argparse.Namespace) 
                 directory, server = running.get(key) or _start(
                     stack, systems[key], options.directory
                 )
-                return _measure(systems[key], replace(load, jobs=jobs), directory, server)
+                try:
+                    return _measure(systems[key], replace(load, jobs=jobs), directory, server)
+                except AssertionError as error:
+                    error.add_note(f"The system was {systems[key].title}.")
+                    raise
 
         jobs = dict.fromkeys(systems, load.jobs)
         if options.seconds and load.workers:

@@ -162,7 +162,7 @@ async function produce() {
 async function work() {
   const [keys, wait_us, started_ns] = [[], [], []];
   let handled = 0;
-  client.work(async ({ data }) => {
+  const worker = client.work(async ({ data }) => {
     handled++;
     if (data.n >= WARM_UP) return;
     keys.push(data.producer * 2 ** 32 + data.n);
@@ -176,7 +176,10 @@ async function work() {
   await commands.next();
   const cpu = process.cpuUsage();
   await commands.next();
-  return { keys, wait_us, started_ns, cpu_s: cpuSeconds(cpu) };
+  const cpu_s = cpuSeconds(cpu);
+  // A job that is still running would stall, and be handled again in a later run on the same server.
+  if (config.handler_ms) await worker.close();
+  return { keys, wait_us, started_ns, cpu_s };
 }
 
 console.log(JSON.stringify(await (role === "producer" ? produce() : work())));
