@@ -14,7 +14,15 @@ from anvilmq_operator.errors import KubeError
 
 RETRY_MS: Final = 600_000
 """An undeclared field is tried again after this long, in case the CRD has been upgraded."""
-_UNDECLARED: Final = re.compile(r"\.status\.(\w+)\S*: field not declared in schema")
+NOT_DECLARED: Final = "field not declared in schema"
+"""What the API server says after the path of such a field. Its response has no other sign."""
+_UNDECLARED: Final = re.compile(rf"\.status\.(\w+)\S*: {NOT_DECLARED}")
+
+
+def log_outdated_crd(kind: str, field: str) -> None:
+    structlog.get_logger("anvilmq.operator").warning(
+        "crd_outdated", kind=kind, field=field, remedy="apply the crds/ directory"
+    )
 
 
 class StatusWriter:
@@ -54,10 +62,5 @@ class StatusWriter:
 
     def _remember(self, kind: str, fields: set[str]) -> None:
         for name in fields - self.undeclared(kind):
-            structlog.get_logger("anvilmq.operator").warning(
-                "crd_outdated",
-                kind=kind,
-                field=f"status.{name}",
-                remedy="apply the crds/ directory",
-            )
+            log_outdated_crd(kind, f"status.{name}")
             self._retry_at_ms[kind][name] = self._clock.monotonic_ms() + RETRY_MS

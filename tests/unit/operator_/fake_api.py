@@ -120,6 +120,8 @@ class FakeApi:
         self.undeclared: set[str] = set()
         """Status fields that the CRDs lack. They are rejected, or dropped if `prunes` is true."""
         self.prunes = False
+        self.undeclared_in_handlers: set[str] = set()
+        """Fields of a WorkerPool's handlers that its CRD lacks."""
         self.job_quota = math.inf
         self.pod_log = ""
         self.pod_log_tail = ""
@@ -335,6 +337,10 @@ class FakeApi:
         live = self.objects.get(place)
         wanted_uid = body["metadata"].get("uid")
         self.mutate(body)
+        for index, handler in enumerate(body.get("spec", {}).get("handlers", ())):
+            for name in self.undeclared_in_handlers & handler.keys():
+                cause = f".spec.handlers[{index}].{name}: field not declared in schema"
+                return _status(500, f"failed to create typed patch object: {cause}")
         if live is None:
             if subresource or wanted_uid:
                 return _status(404, f"{place[0]} {place[2]} not found")

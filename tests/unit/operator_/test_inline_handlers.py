@@ -5,9 +5,11 @@ import copy
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from anvilmq_common import tokens_file
 from anvilmq_operator import conditions, model
+from anvilmq_operator.clients import statuses
 from anvilmq_operator.controllers.context import DEMAND, HEALTH
 from anvilmq_operator.controllers.pools import managed_pool
 from anvilmq_operator.errors import KubeError
@@ -100,6 +102,26 @@ async def test_resources_share_one_runner_that_no_addition_edit_or_deletion_repl
         130,
         {"kubernetes.io/os": "linux"},
     )
+
+
+async def test_pods_are_published_while_the_pools_crd_is_outdated(harness):
+    harness.api.undeclared_in_handlers = {"hasDefaultStartTimeout"}
+    with capture_logs() as logs:
+        await apply(harness, "a")
+        await apply(harness, "b")
+        await apply(harness, "a", "v2")
+    assert images(harness) == {"a": "v2", "b": "v1"}
+    assert harness.reason(SCHEDULER, "a") == "Applied"
+    assert [log["event"] for log in logs].count("crd_outdated") == 1
+    await harness.remove(SCHEDULER, "b")
+    await harness.resync()
+    assert images(harness) == {"a": "v2"}
+
+    harness.api.undeclared_in_handlers.clear()
+    harness.clock.advance(statuses.RETRY_MS)
+    await harness.resync()
+    (handler,) = harness.api.get(POOL, MANAGED_POOL)["spec"]["handlers"]
+    assert handler["hasDefaultStartTimeout"]
 
 
 async def test_invalid_edit_affects_only_its_owner_and_keeps_the_previous_pod(applied):

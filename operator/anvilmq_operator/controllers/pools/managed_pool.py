@@ -9,6 +9,7 @@ keep the runner's permissions for active runs, or to record that jobs must still
 
 import asyncio
 import contextlib
+import math
 from collections import defaultdict
 from typing import Final
 
@@ -16,6 +17,7 @@ from anvilmq import errors
 from anvilmq_handlers.request_parts import check_url
 from anvilmq_manifests import inline, pod_references
 from anvilmq_operator import model
+from anvilmq_operator.clients import statuses
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clients.rpc import Brokers
@@ -42,6 +44,8 @@ _DISABLED: Final = (
     "pod and http are turned off, because the cluster does not check who may use them; "
     "set the chart's inlineHandlers and workerPools to true, or put the handler in a WorkerPool"
 )
+_OPTIONAL_FIELD: Final = "hasDefaultStartTimeout"
+"""A handler runs without this field, so a CRD that lacks it must not block the pool."""
 
 Changes = dict[tuple[str, str], list[Manifest]]
 """The handlers of each resource, by its kind and name."""
@@ -75,6 +79,8 @@ class ManagedPools:
         """The version of each namespace's pool after the last write, and the resources that it is
         known to match.
         """
+        self._retry_at_ms: dict[str, float] = {}
+        """When to write each pool again that lacks a field because its CRD was outdated."""
 
     def is_used(self, namespace: str) -> bool:
         """Return whether the namespace has a managed pool or needs one."""
@@ -180,6 +186,9 @@ class ManagedPools:
         async with self._locks[namespace]:
             live = await self._kube.find(model.WORKER_POOL, namespace, MANAGED_POOL)
             handlers = _owned_handlers(live)
+            if self._clock.monotonic_ms() >= self._retry_at_ms.get(namespace, math.inf):
+                del self._retry_at_ms[namespace]
+                self._written.pop(namespace, None)
             if not self._is_current(namespace, live):
                 try:
                     handlers = await self._rebuild(namespace, handlers)
@@ -320,10 +329,27 @@ class ManagedPools:
         if not changes_cover_every_resource:
             current_resources |= self._matched(namespace, live)
         if live is None or handlers != before or drift.differs(manifest, live):
-            live = await self._kube.apply(manifest)
+            live = await self._apply(namespace, manifest)
             self._registry.remember(model.resource(model.WORKER_POOL, live))
         self._written[namespace] = (_version(live), current_resources)
         return handlers
+
+    async def _apply(self, namespace: str, manifest: Manifest) -> Manifest:
+        """Write the pool, without the optional field if the installed CRD does not declare it."""
+        try:
+            return await self._kube.apply(manifest)
+        except KubeError as error:
+            if f".{_OPTIONAL_FIELD}: {statuses.NOT_DECLARED}" not in error.message:
+                raise
+        if namespace not in self._retry_at_ms:
+            statuses.log_outdated_crd(model.WORKER_POOL, f"spec.handlers.{_OPTIONAL_FIELD}")
+            self._retry_at_ms[namespace] = self._clock.monotonic_ms() + statuses.RETRY_MS
+        handlers = [
+            {name: value for name, value in handler.items() if name != _OPTIONAL_FIELD}
+            for handler in manifest["spec"]["handlers"]
+        ]
+        spec = manifest["spec"] | {"handlers": handlers}
+        return await self._kube.apply(manifest | {"spec": spec})
 
     def _runner_reads_revisions(self, namespace: str, pool: Manifest | None) -> bool:
         """Return whether the runner must read earlier handlers from ControllerRevisions.
