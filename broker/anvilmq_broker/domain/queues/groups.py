@@ -12,13 +12,17 @@ import msgspec
 
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.queues import QueueSettings
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.queues.rate_limit import RateLimit
 from anvilmq_broker.domain.queues.sliding_window import Window
 from anvilmq_broker.domain.state import State
 
 MAX_CONCURRENCY: Final = 10_000
-FAILURE_MEMORY_MS: Final = 86_400_000
-"""How long an empty group remembers that no job has started since a failure (rule 3.9)."""
+FAILURE_MEMORY_MS: Final = retention.DEFAULT.failed_ms
+"""How long an empty group remembers that no job has started since a failure (rule 3.9).
+
+By default, a filter skips the job after this time anyway, because it is an old failure.
+"""
 
 
 class GroupState(IntEnum):

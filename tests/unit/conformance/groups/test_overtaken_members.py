@@ -71,10 +71,19 @@ def test_retry_before_any_later_job_has_started_needs_no_consent(store):
     assert run_all(store) == "a1 a2"
 
 
-def test_empty_group_forgets_its_failure_after_a_day(store):
+def test_filter_retries_a_groups_last_job_until_it_becomes_an_old_failure(store):
+    store.add(member("a1"))
+    fail_next(store)
+    store.clock.advance(7 * DAY - 1)
+    store.prune_all()
+    run_bulk(store, BulkAction.RETRY, states=FAILED)
+    assert run_all(store) == "a1"
+
+
+def test_empty_group_forgets_its_failure_after_a_week(store):
     (first,) = store.add(member("a1"))
     fail_next(store)
-    store.clock.advance(DAY)
+    store.clock.advance(7 * DAY)
     store.prune_all()
     assert store.rows()["groups"] == []
     assert needs_force(store.send(RetryJob(first))) == "overtaken"
