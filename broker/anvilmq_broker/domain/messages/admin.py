@@ -119,8 +119,8 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
             compensation, or to promote sleeping handlers.
         older_than_ms: The minimum age for CLEAN.
         include_started: Whether DRAIN also removes jobs that have started before.
-        remove_parents: Whether to also remove the parents in the queue that would otherwise become
-            runnable.
+        remove_parents: Whether to also remove the parents in the queue that lose all of their
+            pending children.
         remove_schedulers: Whether OBLITERATE also deletes the queue's schedulers.
         include_ids: Whether to list the removed jobs in the result.
         failed_in: If set, REDRIVE applies only to the dead letters of failures in this queue.

@@ -1,4 +1,4 @@
-"""The ways of removing a child that the "child_removal" feature adds."""
+"""The options that decide what happens to a parent when its child is removed."""
 
 import pytest
 
@@ -44,6 +44,52 @@ async def test_clean_can_remove_the_parents_in_its_queue(api, queue, remove_pare
         keep_for_parent=True,
     )
     assert await stored(api) == remaining
+
+
+def required(key, *children, **options):
+    """Build a child without which its parent must not run."""
+    return node(*children, key=key, job=spec(**options), on_failure=ChildFailure.FAIL_PARENT)
+
+
+@rule("1.11")
+@pytest.mark.parametrize("limit", [1, 100], ids=["first page", "all at once"])
+async def test_drain_removes_the_parents_of_required_children_without_failing_them(api, limit):
+    await api.call("UpdateQueue", queue="q", config={"dead_letter_queue": "dead"})
+    chapters = [required(key, required("left"), required("right")) for key in ("one", "two")]
+    await api.call("AddFlow", root=node(*chapters, job=spec()))
+    drained = await api.call("DrainQueue", queue="q", remove_parents=True, limit=limit)
+    assert drained.removed_count == 7
+    assert await stored(api) == []
+
+
+@rule("1.11")
+@pytest.mark.parametrize(
+    ("limit", "remaining"), [(1, [("q", State.FAILED), ("q", State.WAITING)]), (2, [])]
+)
+async def test_clean_that_lists_its_ids_removes_no_child_beyond_its_limit(api, limit, remaining):
+    await api.call("AddFlow", root=node(required("one"), required("two"), job=spec()))
+    options = {"include_ids": True, "remove_parents": True, "limit": limit}
+    await api.call("CleanQueue", queue="q", states=[State.WAITING], **options)
+    assert await stored(api) == remaining
+
+
+@rule("5.7")
+@pytest.mark.parametrize(
+    ("sibling", "remaining"),
+    [({"queue": "other"}, ("other", State.WAITING)), ({"delay_ms": 60_000}, ("q", State.DELAYED))],
+)
+async def test_drain_fails_a_parent_that_has_another_pending_child(api, sibling, remaining):
+    await api.call("AddFlow", root=node(required("one"), required("two", **sibling), job=spec()))
+    await api.call("DrainQueue", queue="q", remove_parents=True)
+    assert await stored(api) == [("q", State.FAILED), remaining]
+
+
+@rule("5.7")
+@pytest.mark.parametrize(("queue", "remove_parents"), [("q", False), ("parents", True)])
+async def test_drain_fails_a_parent_that_it_may_not_remove(api, queue, remove_parents):
+    await api.call("AddFlow", root=node(required("one"), job=spec(queue=queue)))
+    await api.call("DrainQueue", queue="q", remove_parents=remove_parents)
+    assert await stored(api) == [(queue, State.FAILED)]
 
 
 @rule("5.7")

@@ -19,6 +19,7 @@ from anvilmq_broker.store.handlers.bulk import (
     bulk_redrives,
     bulk_retries,
     bulk_selection,
+    emptied_parents,
     obliteration,
 )
 from anvilmq_broker.store.handlers.bulk.bulk_selection import MAX_JOBS, Selection
@@ -27,7 +28,6 @@ from anvilmq_broker.store.handlers.controls import edits
 from anvilmq_broker.store.handlers.deleting import removals
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.stopping import cancellations
-from anvilmq_broker.store.handlers.trees import subtrees
 from anvilmq_broker.store.handlers.trees.subtrees import Subtrees
 from anvilmq_broker.store.protocol import (
     Administered,
@@ -36,7 +36,7 @@ from anvilmq_broker.store.protocol import (
     administered,
     flows_of,
 )
-from anvilmq_broker.store.queries import job_scans, queue_queries
+from anvilmq_broker.store.queries import queue_queries
 from anvilmq_broker.store.rows import old_failure_rows
 from anvilmq_broker.store.transaction import Transaction
 
@@ -200,10 +200,13 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
     effects: list[Effect] = []
     removed: list[Job] = []
     while jobs:
-        parents = _waiting_parents(tx, jobs, command.filter.queue) if command.remove_parents else []
+        parents: list[Job] = []
+        if command.remove_parents:
+            jobs = emptied_parents.add_failing(tx, command, selection.start, jobs)
+            parents = emptied_parents.waiting_for(tx, jobs, command.filter.queue)
         effects += removals.delete_on_request(tx, jobs)
         removed += jobs
-        jobs = _released_subtrees(tx, command, parents)
+        jobs = emptied_parents.released(tx, command, parents)
     result = bulk_selection.batch_result(len(removed), trees, skipped, cursor)
     if command.include_ids:
         matches = (job for job in trees.tops if job.number not in blocked)
@@ -238,32 +241,6 @@ def _needed_by_workflows(
     }
     removed = {job.number for job in trees.without({**blocked, **needed})}
     return {number: rejection for number, rejection in needed.items() if number not in removed}
-
-
-def _waiting_parents(tx: Transaction, jobs: list[Job], queue: str) -> list[int]:
-    """Return the jobs in a queue that are waiting for any of these jobs."""
-    children = {job.number for job in jobs if job.level > 1}
-    edges = sql.ancestor_edges(tx.db, sorted(children)) if children else []
-    parents = tx.load_many(sorted({edge.parent_id for edge in edges if edge.child_id in children}))
-    return [
-        job.number for job in parents if job.queue == queue and job.state is State.WAITING_CHILDREN
-    ]
-
-
-def _released_subtrees(tx: Transaction, command: BulkBatch, parents: list[int]) -> list[Job]:
-    """Return the parents that have become runnable and can be deleted, with their descendants."""
-    jobs: dict[int, Job] = {}
-    released = [job for job in tx.load_many(parents) if job.state in job_scans.QUEUED]
-    while released:
-        trees = subtrees.load(tx, released)
-        jobs |= {
-            job.number: job
-            for job in trees.without(
-                removals.find_blocked(trees, command.filter.allowed, force=False)
-            )
-        }
-        released = released[len(trees.tops) :]
-    return list(jobs.values())
 
 
 _ACTIONS: Final[Mapping[BulkAction, Callable[[Transaction, BulkBatch, Selection], Applied]]] = {

@@ -83,6 +83,11 @@ def find_blocked(
 
 def delete_on_request(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     """Delete jobs for a user, and fail the parents that must not run without them (rule 5.7)."""
+    return delete_all(tx, jobs, required_children(tx, jobs))
+
+
+def required_children(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
+    """Return the numbers of those of the jobs whose removal would fail a parent."""
     # A graph applies its own rules to a removed step, and a caller gets an error from its call.
     children = [
         job.number
@@ -91,12 +96,11 @@ def delete_on_request(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     ]
     rows = sql.fail_parent_children(tx.db, children) if children else []
     # In BullMQ, a parent runs without a removed child, whatever that child's options are.
-    required = {
+    return {
         number
         for number, headers in rows
         if _BULLMQ_HEADER not in (job_rows.unpack_strings(headers) or ())
     }
-    return delete_all(tx, jobs, required)
 
 
 def delete_all(tx: Transaction, jobs: Sequence[Job], required: Container[int] = ()) -> list[Effect]:
