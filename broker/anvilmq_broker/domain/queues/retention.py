@@ -119,6 +119,10 @@ class QueueRules(msgspec.Struct, frozen=True):
         """Return whether the queue sets no retention time for the jobs in `state`."""
         return not (self.is_completed_ms_set if state == State.COMPLETED else self.is_failed_ms_set)
 
+    def own_age_ms(self, state: int) -> int:
+        """Return the time that the queue sets for the jobs in `state`, or else FOREVER_MS."""
+        return FOREVER_MS if self.has_default_age(state) else self.age_ms(state)
+
     def has_default_count(self, state: int) -> bool:
         """Return whether the queue keeps a default number of jobs in `state`.
 

@@ -385,6 +385,17 @@ class JoinedPageRow(Struct, gc=False):
     idempotency_keys: str | None
 
 
+class KeptDescendantRow(Struct, gc=False):
+    """A result of `descendants_kept_by`."""
+
+    top_id: int
+    queue_id: int
+    state: int
+    pinned: int
+    prune_at: int | None
+    finished_at: int
+
+
 class LetterBodyRow(Struct, gc=False):
     """A result of `letter_bodies`."""
 
@@ -3433,6 +3444,18 @@ def keepable_failures(db: Database, rows: Sequence[int]) -> list[tuple[int, int]
     """Select the given failed jobs that have no retention count and are not inside a graph, and
     whether each has children."""
     return db.run_each("keepable_failures", rows)
+
+
+def descendants_kept_by(db: Database, rows: Sequence[int]) -> list[KeptDescendantRow]:
+    """List the finished jobs that each given job keeps, directly or through others that have not
+    completed."""
+    return [*starmap(KeptDescendantRow, db.run_each("descendants_kept_by", rows))]
+
+
+def old_failures_keeping(db: Database, rows: Sequence[int]) -> list[tuple[int]]:
+    """Select the old failures that keep the given jobs, directly or through others that have not
+    completed."""
+    return db.run_each("old_failures_keeping", rows)
 
 
 def insert_old_failures(db: Database, rows: Sequence[int], row_bytes: int) -> list[tuple[int]]:

@@ -5,6 +5,31 @@ SELECT r.id, CASE WHEN (SELECT 1 FROM edges AS e WHERE e.parent_id = r.id LIMIT 
 FROM rows CROSS JOIN jobs AS r ON r.id = :id
 WHERE r.keep_failed IS NULL AND (r.traits & FLAG_IN_GRAPH = 0 OR IS_GRAPH_ROOT);
 
+-- name: descendants_kept_by
+-- List the finished jobs that each given job keeps, directly or through others that have not completed.
+-- The traits keep PostgreSQL from answering with a skip scan of jobs_by_state alone.
+-- each: id int
+-- returns: KeptDescendantRow
+-- not null: finished_at
+WITH RECURSIVE reached (top_id, id) AS (
+    SELECT e.parent_id, e.child_id FROM rows CROSS JOIN edges AS e ON e.parent_id = :id
+    UNION ALL SELECT reached.top_id, e.child_id FROM reached CROSS JOIN jobs AS p ON p.id = reached.id
+    CROSS JOIN edges AS e ON e.parent_id = p.id WHERE p.state + 0 <> COMPLETED AND p.traits >= 0
+)
+SELECT reached.top_id AS top_id, j.queue_id, j.state, j.pinned, j.prune_at, j.finished_at
+FROM reached CROSS JOIN jobs AS j ON j.id = reached.id WHERE j.state + 0 >= COMPLETED;
+
+-- name: old_failures_keeping
+-- Select the old failures that keep the given jobs, directly or through others that have not completed.
+-- The traits keep PostgreSQL from answering with a skip scan of jobs_by_state alone.
+-- each: id int
+WITH RECURSIVE reached (id) AS (
+    SELECT e.parent_id FROM rows CROSS JOIN edges AS e ON e.child_id = :id
+    UNION SELECT e.parent_id FROM reached CROSS JOIN jobs AS p ON p.id = reached.id
+    CROSS JOIN edges AS e ON e.child_id = p.id WHERE p.state + 0 <> COMPLETED AND p.traits >= 0
+)
+SELECT o.job_id FROM reached CROSS JOIN old_failures AS o ON o.job_id = reached.id;
+
 -- name: insert_old_failures
 -- Record failed jobs as old failures, and return the size of each with its descendants.
 -- params: row_bytes small

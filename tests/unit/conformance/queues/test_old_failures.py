@@ -102,6 +102,56 @@ def test_queues_retention_still_removes_a_failed_job(store, settings):
     assert not store.exists(old_failure(store))
 
 
+def failed_report(store, **child_fields):
+    """Fail a job in the default queue after its child in another queue has completed."""
+    tree = add_flow(store, node("report", node("record", queue="personal", **child_fields)))
+    store.settle_one(bundles.complete(store.start("personal")))
+    store.settle_one(bundles.fail(store.start(), non_retryable=True))
+    return tree
+
+
+def report_with_retention(store, source, retain_ms):
+    if source == "job":
+        return failed_report(store, policy=bundles.policy(retain_completed_ms=retain_ms))
+    store.send(bundles.configure("personal", defaults=PolicyPatch(retain_completed_ms=retain_ms)))
+    return failed_report(store)
+
+
+@pytest.mark.parametrize("source", ["job", "queue"])
+@pytest.mark.parametrize(("retained_days", "kept_days"), [(1, 6), (30, 29)])
+def test_old_failure_does_not_keep_a_child_past_a_time_that_is_set_for_it(
+    store, source, retained_days, kept_days
+):
+    tree = report_with_retention(store, source, retained_days * DAY)
+    wait_days(store, kept_days)
+    assert tree.states() == {"report": "failed", "record": "completed"}
+    store.reopen()
+    wait_days(store, 2)
+    assert tree.states() == {}
+    assert deleted_count(store) == 0
+
+
+@pytest.mark.parametrize("source", ["job", "queue"])
+def test_old_failure_stays_with_a_child_that_is_kept_forever(store, source):
+    tree = report_with_retention(store, source, retention.FOREVER_MS)
+    wait_days(store, 365)
+    assert tree.states() == {"report": "failed", "record": "completed"}
+
+
+def test_old_failure_stays_if_its_childs_queue_sets_a_time_only_for_failed_jobs(store):
+    store.send(bundles.configure("personal", defaults=PolicyPatch(retain_failed_ms=DAY)))
+    tree = failed_report(store)
+    wait_days(store, 365)
+    assert tree.states() == {"report": "failed", "record": "completed"}
+
+
+def test_failed_graph_does_not_keep_a_step_past_its_queues_time(store):
+    store.send(bundles.configure(defaults=PolicyPatch(retain_completed_ms=DAY)))
+    failed_graph(store)
+    wait_days(store, 8)
+    assert store.store.counts() == {}
+
+
 def test_new_time_of_the_queue_also_removes_existing_old_failures(store):
     job = old_failure(store)
     store.send(bundles.configure(defaults=PolicyPatch(retain_failed_ms=7 * DAY)))

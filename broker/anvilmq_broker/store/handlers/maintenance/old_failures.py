@@ -4,6 +4,9 @@ A pass pins such an *old failure* when it would otherwise delete it, and lists i
 job's descendants need no entry, because a parent that has not completed keeps them. The size is
 measured once, so the total changes only when an entry is added or removed. If the total exceeds its
 limit, the oldest entries are deleted and counted.
+
+A retention time that a user has set for a descendant takes precedence. Deleting only the descendant
+would make a retry repeat its work, so the failed job is deleted with it.
 """
 
 from typing import Final
@@ -43,19 +46,62 @@ def spare(tx: Transaction, rows: list[sql.PruningRow]) -> set[int]:
     parents = [number for number, has_children in keepable if has_children]
     others = [number for number, has_children in keepable if not has_children]
     fitting = others[: deletion_sizes.count_fitting(tx, others, {})]
-    if kept := fitting + parents[:_MAX_FLOWS_PER_PASS]:
+    examined = parents[:_MAX_FLOWS_PER_PASS]
+    refused = _with_expired_descendants(tx, examined)
+    if kept := fitting + [number for number in examined if number not in refused]:
         # A job is listed already if something else, such as its parent's removal, unpinned it.
         old_failure_rows.forget(tx.db, tx.staged, kept)
         sizes = sql.insert_old_failures(tx.db, kept, _ROW_BYTES)
         tx.staged.old_failure_bytes += sum(size for (size,) in sizes)
         pins.count_pinned(tx, sql.pin_children(tx.db, kept), 1)
-    return {*parents, *others}
+    return {*parents, *others} - refused
+
+
+def _with_expired_descendants(tx: Transaction, parents: list[int]) -> set[int]:
+    """Return those of the jobs that keep a descendant whose explicit retention has ended."""
+    if not parents:
+        return set()
+    numbers = set()
+    for row in sql.descendants_kept_by(tx.db, parents):
+        expires_at_ms = row.prune_at
+        if expires_at_ms is None:
+            expires_at_ms = row.finished_at + _own_age_ms(tx, row)
+        # A count can pin a job before its time has ended, and no pass reads a pinned job again.
+        has_expired_early = row.pinned and expires_at_ms < retention.FOREVER_MS
+        if expires_at_ms <= tx.now_ms or has_expired_early:
+            numbers.add(row.top_id)
+    return numbers
+
+
+def release_ancestors(tx: Transaction, expired: list[sql.PruningRow]) -> bool:
+    """End the old failures that would keep these jobs past an explicit retention time.
+
+    Return whether there were any. The next pass deletes them.
+    """
+    if not tx.staged.old_failure_bytes:
+        return False
+    descendants = [
+        row.id
+        for row in expired
+        if row.is_needed
+        and (row.prune_at is not None or _own_age_ms(tx, row) < retention.FOREVER_MS)
+    ]
+    rows = sql.old_failures_keeping(tx.db, descendants) if descendants else []
+    _hand_back(tx, rows)
+    return bool(rows)
+
+
+def _own_age_ms(tx: Transaction, row: sql.PruningRow | sql.KeptDescendantRow) -> int:
+    return tx.rules(schema.count_key(row.queue_id, row.state)).own_age_ms(row.state)
 
 
 def release(tx: Transaction, key: int, limit: int) -> None:
     """Hand up to `limit` old failures back to their queue, if it now sets a time for them."""
-    if rows := retention_timers.unwanted_old_failures(tx.db, tx, key, limit):
-        numbers = [number for (number,) in rows]
+    _hand_back(tx, retention_timers.unwanted_old_failures(tx.db, tx, key, limit))
+
+
+def _hand_back(tx: Transaction, rows: list[tuple[int]]) -> None:
+    if numbers := [number for (number,) in rows]:
         # An application may already rely on their custom IDs being free.
         sql.free_custom_ids(tx.db, numbers, tx.now_ms)
         _unlist(tx, numbers)

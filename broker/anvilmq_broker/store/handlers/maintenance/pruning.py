@@ -95,6 +95,7 @@ def _prune_jobs(
     others = [row for row in others if row.id not in kept]
     expired, effects = _detach_expendable(tx, own[:limit] + others)
     deleted = expired_jobs.delete_or_pin(tx, expired)
+    more |= old_failures.release_ancestors(tx, expired)
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
     is_still_due = any(at_ms is not None and at_ms <= tx.now_ms for at_ms in next_due.values())
