@@ -30,8 +30,8 @@ _CHECKING: Final = Diagnosis(
 _UNCONFIRMED: Final = Diagnosis(
     Reason.EARLIER_RUN_UNKNOWN,
     "the operator created this namespace's Broker without backups, so it cannot tell whether this "
-    "FlowRun has run before; apply a Broker named default, with an empty spec in a first "
-    "installation, or with your backup location in a rebuilt namespace",
+    "FlowRun has run before; apply a Broker named default, with `spec: {suspend: false}` in a "
+    "first installation, or with your backup location in a rebuilt namespace",
 )
 
 

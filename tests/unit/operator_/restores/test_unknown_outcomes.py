@@ -80,6 +80,17 @@ async def test_first_installation_runs_once_an_empty_broker_is_applied(site, edi
     assert len(await site.flows()) == 1
 
 
+@rule("8.8")
+async def test_broker_that_the_message_suggests_releases_the_run_with_any_tool(site):
+    await start_default_broker(site)
+    await site.apply(flow_run())
+    assert "`spec: {suspend: false}`" in outcome(site)
+    site.cluster.broker["metadata"]["managedFields"] = [{"manager": "pulumi-kubernetes"}]
+    site.harness.api.put("Broker", site.cluster.broker | {"spec": {"suspend": False}})
+    await roll_out(site)
+    assert len(await site.flows()) == 1
+
+
 async def test_annotation_of_another_controller_does_not_release_the_run(site):
     await start_default_broker(site)
     await site.apply(flow_run())
