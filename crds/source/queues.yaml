@@ -150,12 +150,15 @@ spec:
                   rateLimit:
                     type: object
                     description: Maximum rate at which each group's jobs start. Defaults to no limit.
-                    required: [max, windowSeconds]
+                    required: [max]
+                    x-kubernetes-validations:
+                    - rule: has(self.windowSeconds) != has(self.windowMilliseconds)
+                      message: set exactly one of windowSeconds and windowMilliseconds
                     properties:
                       max:
                         type: integer
                         format: int64
-                        description: Maximum number of jobs that start in any period of windowSeconds. All of them can start at once.
+                        description: Maximum number of jobs that start in any period as long as the window. All of them can start at once.
                         minimum: 1
                         maximum: 100000000
                       windowSeconds:
@@ -164,6 +167,12 @@ spec:
                         description: Length of the rate limit window, in seconds.
                         minimum: 1
                         maximum: 86400
+                      windowMilliseconds:
+                        type: integer
+                        format: int64
+                        description: Length of the window in milliseconds, instead of windowSeconds. With a max of 1, it spaces starts evenly.
+                        minimum: 1
+                        maximum: 86400000
                   onFailure:
                     type: string
                     description: >-

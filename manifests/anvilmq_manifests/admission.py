@@ -146,6 +146,8 @@ def _checked_spec(document: Fields, name: str) -> dict[str, Any]:
         definitions.template(name, spec)
     elif kind == JOB_SCHEDULER:
         definitions.scheduler(name, spec)
+    elif kind == QUEUE:
+        definitions.queue(name, spec)
     return spec
 
 

@@ -215,7 +215,7 @@ def queue(name: str, spec: specs.QueueSpec) -> queue_service_pb2.ApplyQueueReque
         max_jobs=spec.max_jobs,
         rate_limit=_rate_limit(spec.rate_limit),
         group_concurrency=spec.groups.concurrency,
-        group_rate_limit=_rate_limit(spec.groups.rate_limit),
+        group_rate_limit=_group_rate_limit(spec.groups.rate_limit),
         on_group_failure=_enum_name("GROUP_FAILURE_POLICY", spec.groups.on_failure),
         ordering_delay_ms=spec.groups.ordering_delay_milliseconds,
         defaults=_policy(
@@ -366,6 +366,17 @@ def _rate_limit(limit: specs.RateLimit | None) -> types_pb2.RateLimit | None:
     return types_pb2.RateLimit(
         max=limit.max, window_ms=_ms(limit.window_seconds), strict=limit.strict
     )
+
+
+def _group_rate_limit(limit: specs.GroupRateLimit | None) -> types_pb2.RateLimit | None:
+    if limit is None:
+        return None
+    if (limit.window_seconds is None) == (limit.window_milliseconds is None):
+        raise specs.ManifestError(
+            "groups.rateLimit: set exactly one of windowSeconds and windowMilliseconds"
+        )
+    window_ms = limit.window_milliseconds or _ms(limit.window_seconds)
+    return types_pb2.RateLimit(max=limit.max, window_ms=window_ms, strict=limit.strict)
 
 
 def _backoff(backoff: specs.Backoff) -> types_pb2.Backoff:

@@ -34,7 +34,9 @@ def template(name: str, spec: Mapping[str, Any]) -> FlowTemplate:
 
 def queue(name: str, spec: Mapping[str, Any]) -> ApplyQueueRequest:
     """Convert a Queue. Raises Malformed."""
-    return convert.queue(name, parse(spec, specs.QueueSpec))
+    parsed = parse(spec, specs.QueueSpec)
+    with _as_malformed():
+        return convert.queue(name, parsed)
 
 
 def spec_hash(name: str, spec: Mapping[str, Any]) -> str:

@@ -286,11 +286,20 @@ class RateLimit(_Spec, frozen=True):
     strict: bool = False
 
 
+class GroupRateLimit(_Spec, frozen=True):
+    """The maximum number of a group's jobs that can start per window."""
+
+    max: Annotated[int, Meta(ge=1, le=100_000_000)]
+    window_seconds: Annotated[int, Meta(ge=1, le=86_400)] | None = None
+    window_milliseconds: Annotated[int, Meta(ge=1, le=86_400_000)] | None = None
+    strict: bool = False
+
+
 class GroupSettings(_Spec, frozen=True):
     """Settings that apply to each group in a queue."""
 
     concurrency: Annotated[int, Meta(ge=1, le=10_000)] | None = None
-    rate_limit: RateLimit | None = None
+    rate_limit: GroupRateLimit | None = None
     on_failure: Literal["Continue", "Halt"] = "Continue"
     ordering_delay_milliseconds: Annotated[int, Meta(ge=0, le=_MAX_SECONDS * 1_000)] = 0
 

@@ -41,6 +41,19 @@ def test_files_and_options_produce_the_same_settings(shell):
     ]
 
 
+def test_manifest_can_space_a_groups_starts_by_less_than_a_second(shell):
+    spec = "{name: mail, groups: {rateLimit: {max: 1, windowMilliseconds: 600}}}"
+    assert shell.run("queue apply -", stdin=spec).code == 0
+    assert config(shell)["groupRateLimit"]["windowMs"] == "600"
+
+
+@pytest.mark.parametrize("windows", ["", ", windowSeconds: 1, windowMilliseconds: 600"])
+def test_groups_rate_limit_needs_exactly_one_window(shell, windows):
+    spec = f"name: mail\ngroups:\n  rateLimit: {{max: 1{windows}}}"
+    result = shell.run("queue apply -", stdin=spec)
+    assert "groups.rateLimit: set exactly one of windowSeconds and windowMilliseconds" in result.err
+
+
 def test_unlimited_default_retention_is_shown_as_forever(shell):
     assert shell.run("queue set mail --retain-completed forever").code == 0
     assert "Job defaults: retain-completed forever" in shell.run("queue get mail").lines

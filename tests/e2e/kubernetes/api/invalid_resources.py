@@ -274,6 +274,10 @@ INVALID: dict[str, tuple[Object, str]] = {
     "a label with a space": (with_metadata(labels={"team": "data science"}), "metadata.labels"),
     "a misspelled field of metadata": (with_metadata(lables={}), "metadata.lables"),
     "a Queue name of 64 characters": (queue(LONGEST_NAME + "n"), "shorten metadata.name"),
+    "a group's rate limit without a window": (
+        queue(groups={"rateLimit": {"max": 1}}),
+        "exactly one of windowSeconds and windowMilliseconds",
+    ),
     "a pool with a dot": (pool("a.b"), "no dots"),
     "a pool without an image": (pool(image=None), "set image"),
     "a pool with an app and a command": (

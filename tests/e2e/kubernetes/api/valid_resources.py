@@ -54,6 +54,10 @@ VALID: dict[str, Object] = {
     "a wildcard dashboard host": broker(dashboard={"allowedHosts": ["*.example.com"]}),
     "an empty Queue": queue(),
     "a queue name that Kubernetes does not allow": queue(queueName="Mail_EU:1"),
+    "a group's window in seconds": queue(groups={"rateLimit": {"max": 5, "windowSeconds": 3}}),
+    "a group's window in milliseconds": queue(
+        groups={"rateLimit": {"max": 1, "windowMilliseconds": 600}}
+    ),
     "five fields": scheduler(),
     "six fields": scheduler(schedule="*/10 * * * * *"),
     "a calendar": scheduler(
