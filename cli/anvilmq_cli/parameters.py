@@ -5,6 +5,7 @@ Typer does the same, but it imports Pydantic, which takes a quarter of the time 
 
 import enum
 import inspect
+import math
 from collections.abc import Callable
 from pathlib import Path
 from types import NoneType
@@ -99,6 +100,12 @@ class _IntegerRange(click.IntRange):
 
 class _NumberRange(click.FloatRange):
     name = "number"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        number = super().convert(value, param, ctx)
+        if math.isnan(number):  # Click lets NaN pass, because it is neither too low nor too high.
+            self.fail(f"{value!r} is not a valid number.", param, ctx)
+        return number
 
 
 class _Argument(click.Argument):
