@@ -11,7 +11,8 @@ export VIRTUAL_ENV=$PWD/build/celery-$version
 "$uv" pip install --quiet --editable ".[broker,celery,dashboard,sentry,sqlalchemy]" \
     --constraints <("$uv" pip freeze --quiet --python .venv | grep -viE '^(-e|amqp|billiard|celery|django|kombu|python-dateutil|vine)') \
     "celery==$version" redis==8.2.1 django-celery-beat==2.9.0 django-celery-results==2.6.0 flower==2.2.0 \
-    cryptography gevent gunicorn hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist
+    cryptography gevent gunicorn hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist \
+    typer # The previous release's CLI needs it.
 "$uv" pip install --quiet --no-deps celery-batches==0.11 # It does not yet declare support for Celery 5.7.
 
 # The tests mostly wait, so each group gets its own process. Celery and its dependencies emit warnings of their own.
