@@ -15,7 +15,7 @@ from anvilmq_operator.errors import KubeError
 RETRY_MS: Final = 600_000
 """An undeclared field is tried again after this long, in case the CRD has been upgraded."""
 NOT_DECLARED: Final = "field not declared in schema"
-"""What the API server says after the path of such a field. Its response has no other sign."""
+"""The API server identifies an undeclared field only by this text, which follows its path."""
 _UNDECLARED: Final = re.compile(rf"\.status\.(\w+)\S*: {NOT_DECLARED}")
 
 
