@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import aclosing, suppress
 from datetime import UTC, date, datetime
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -37,6 +39,7 @@ _REACHES_MS: Final = (60_000, 3_600_000, 86_400_000, 32 * 86_400_000)
 _TAKEN: Final = ("completed", "unfinished")
 _WITHOUT_RUN: Final = ("missed", "skipped", "unknown")
 _MAX_KEY_CHECKS: Final = 1_000
+_DRY_RUNS_IN_FLIGHT: Final = 25
 _REFUSALS: Final = (
     errors.FailedPrecondition,
     errors.InvalidArgument,
@@ -185,16 +188,34 @@ async def with_inputs(
     """Add the input that each planned run lacks, unless the caller may not start runs."""
     if not scheduler.spec.after:
         return runs
-    annotated = []
-    for run in runs:
-        tick_ms = run_times.unix_ms(run.tick_at)
-        request = pb.TriggerSchedulerRequest(name=scheduler.name, tick_at_ms=tick_ms, dry_run=True)
-        try:
-            response = await trigger(request)
-        except errors.PermissionDenied:
-            return runs
-        annotated.append(replace(run, awaited_input=response.awaited_input))
-    return annotated
+    requests = [
+        pb.TriggerSchedulerRequest(name=scheduler.name, tick_at_ms=run_times.unix_ms(run.tick_at))
+        for run in runs
+    ]
+    try:
+        responses = [response async for response in dry_runs(trigger, requests)]
+    except errors.PermissionDenied:
+        return runs
+    return [
+        replace(run, awaited_input=response.awaited_input)
+        for run, response in zip(runs, responses, strict=True)
+    ]
+
+
+async def dry_runs(
+    trigger: Trigger, requests: Iterable[pb.TriggerSchedulerRequest]
+) -> AsyncGenerator[pb.TriggerSchedulerResponse]:
+    """Send requests as dry runs, several at a time, and yield their responses in order.
+
+    The first request that fails raises its error, after the responses before it.
+    """
+    for batch in batched(requests, _DRY_RUNS_IN_FLIGHT, strict=False):
+        for request in batch:
+            request.dry_run = True
+        for outcome in await asyncio.gather(*map(trigger, batch), return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+            yield outcome
 
 
 async def _pages_around(
@@ -302,14 +323,13 @@ class Backfill:
         runs = await with_outcomes(admin.list_ticks, self._scheduler, runs)
         runs = await with_inputs(admin.trigger_scheduler, scheduler, runs)
         indexes = [n for n, run in enumerate(runs) if run.earlier_outcome not in _WITHOUT_RUN]
-        for index in indexes[:_MAX_KEY_CHECKS]:
-            request = self.request(runs[index])
-            request.dry_run = True
-            try:
-                response = await admin.trigger_scheduler(request)
-            except _REFUSALS:
-                break  # The backfill itself reports this.
-            runs[index] = replace(runs[index], existing=response.existing)
+        checked = indexes[:_MAX_KEY_CHECKS]
+        responses = dry_runs(admin.trigger_scheduler, [self.request(runs[n]) for n in checked])
+        with suppress(*_REFUSALS):  # The backfill itself reports these.
+            async with aclosing(responses):
+                for index in checked:
+                    response = await anext(responses)
+                    runs[index] = replace(runs[index], existing=response.existing)
         return runs
 
     async def start_as_shown(
