@@ -40,7 +40,7 @@ _TAKEN: Final = ("completed", "unfinished")
 _WITHOUT_RUN: Final = ("missed", "skipped", "unknown")
 _MAX_KEY_CHECKS: Final = 1_000
 _DRY_RUNS_IN_FLIGHT: Final = 25
-_REFUSALS: Final = (
+_REJECTIONS: Final = (
     errors.FailedPrecondition,
     errors.InvalidArgument,
     errors.NotFound,
@@ -325,7 +325,7 @@ class Backfill:
         indexes = [n for n, run in enumerate(runs) if run.earlier_outcome not in _WITHOUT_RUN]
         checked = indexes[:_MAX_KEY_CHECKS]
         responses = dry_runs(admin.trigger_scheduler, [self.request(runs[n]) for n in checked])
-        with suppress(*_REFUSALS):  # The backfill itself reports these.
+        with suppress(*_REJECTIONS):  # The backfill itself reports these.
             async with aclosing(responses):
                 for index in checked:
                     response = await anext(responses)

@@ -12,8 +12,8 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 class Broker:
     """Responds with each request's tick, to later requests first."""
 
-    def __init__(self, refused=()):
-        self.refused = refused
+    def __init__(self, rejected=()):
+        self.rejected = rejected
         self.in_flight = 0
         self.most_in_flight = 0
 
@@ -24,7 +24,7 @@ class Broker:
         for _ in range(100 - request.tick_at_ms):
             await asyncio.sleep(0)
         self.in_flight -= 1
-        if request.tick_at_ms in self.refused:
+        if request.tick_at_ms in self.rejected:
             raise errors.PermissionDenied(f"tick {request.tick_at_ms}")
         return pb.TriggerSchedulerResponse(awaited_input=str(request.tick_at_ms))
 
@@ -44,8 +44,8 @@ async def test_responses_keep_the_order_of_a_bounded_number_of_requests():
     assert broker.most_in_flight == 25
 
 
-async def test_first_refusal_follows_the_earlier_responses_and_leaves_no_call_open():
-    broker, ticks = Broker(refused=(30, 40)), []
+async def test_first_rejection_follows_the_earlier_responses_and_leaves_no_call_open():
+    broker, ticks = Broker(rejected=(30, 40)), []
 
     with pytest.raises(errors.PermissionDenied, match="tick 30"):
         await collect(broker, ticks)
