@@ -321,14 +321,15 @@ def _release_call(error: BaseException) -> None:
 async def _final_status(call: Any, error: aio.AioRpcError) -> aio.AioRpcError:
     """Recover the real status of a failed stream.
 
-    If a write races with the server ending the call, gRPC first reports a generic internal error.
-    The real status, such as a rejected token, arrives about a millisecond later.
+    If a write races with the server ending the call, gRPC reports a generic internal error. The
+    real status, such as a rejected token, replaces it about a millisecond later. A status that
+    arrived before the write failed is lost.
     """
-    if error.details() != "Internal error from Core":
+    if error.details() != failures.WRITE_FAILED:
         return error
     for _ in range(_STATUS_POLLS):
         await asyncio.sleep(_STATUS_POLL_S)
-        if await call.code() is not grpc.StatusCode.INTERNAL:
+        if await call.details() != failures.WRITE_FAILED:
             break
     return aio.AioRpcError(
         await call.code(),

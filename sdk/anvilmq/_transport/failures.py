@@ -10,6 +10,8 @@ from google.rpc import code_pb2, status_pb2
 from anvilmq import errors
 
 SOCKET_CLOSED: Final = "Socket closed"
+WRITE_FAILED: Final = "Internal error from Core"
+"""What grpcio reports instead of the status of a stream that ends during a write."""
 _TOO_LARGE_FOR_PROXY: Final = re.compile(r"status\D{1,8}413\b")
 _NO_ROUTE_IN_PROXY: Final = re.compile(r"status\D{1,8}404\b")
 _RESET_BY_PROXY: Final = "RST_STREAM with error code 2)"
@@ -57,7 +59,9 @@ def to_error(
     if _TOO_LARGE_FOR_PROXY.search(details):
         message = f"{address}: a proxy refused the request as too large (HTTP 413). {_NGINX_REMEDY}"
         return errors.from_code(code_pb2.INVALID_ARGUMENT, message)
-    if _RESET_BY_PROXY in details:
+    if details == WRITE_FAILED:
+        details = f"the stream ended while a message was being sent. {STREAM_LIMIT_REMEDY}"
+    elif _RESET_BY_PROXY in details:
         details = f"{details}. {STREAM_LIMIT_REMEDY}"
     # gRPC reports a chain of errors that ends with the root cause.
     cause = details.removesuffix(": OK").rstrip("]").rpartition(": ")[2]

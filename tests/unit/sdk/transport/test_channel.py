@@ -657,3 +657,23 @@ def test_method_lookup_uses_the_descriptors() -> None:
         True,
     )
     assert (GET.client_streaming, GET.server_streaming) == (False, False)
+
+
+async def test_stream_that_ends_during_a_write_has_its_status_or_the_remedy() -> None:
+    async def rejects(
+        requests: AsyncIterator[wire.AddJobStreamRequest], context: Context
+    ) -> AsyncGenerator[wire.AddJobStreamResponse]:
+        await anext(requests)
+        yield wire.AddJobStreamResponse()
+        await context.abort(grpc.StatusCode.PERMISSION_DENIED, "not this queue")
+
+    async def endless() -> AsyncIterator[wire.AddJobStreamRequest]:
+        while True:
+            yield wire.AddJobStreamRequest(seq=1)
+            await asyncio.sleep(0)
+
+    async with serving(add=rejects) as url, connected(url) as channel:
+        for _ in range(10):
+            with pytest.raises(errors.CallError, match=r"not this queue|client_max_body_size"):
+                async for _ in channel.stream(ADD_STREAM, endless()):
+                    pass
