@@ -44,6 +44,9 @@ SAFE_TO_IGNORE = {
     "SchedulerDependency.latest_only",
     # In the previous release, no scheduler has dependents.
     "GetSchedulerRequest.include_dependents",
+    # A backfill's plan then counts the runs of an earlier backfill as new, as the previous release
+    # did. Starting them still finds those runs.
+    "ListTicksRequest.run_keys",
     # Only the broker sets them.
     "RunHealth.awaited_input",
     "RunHealth.awaited_tick",

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from datetime import UTC, date, datetime
 from functools import partial
 from itertools import batched
@@ -37,16 +36,8 @@ _PREVIEW_PAGE_SIZE: Final = 100
 _REACHES_MS: Final = (60_000, 3_600_000, 86_400_000, 32 * 86_400_000)
 """An edit can give a date another hour, time zone or business day."""
 _TAKEN: Final = ("completed", "unfinished")
-_WITHOUT_RUN: Final = ("missed", "skipped", "unknown")
-_MAX_KEY_CHECKS: Final = 1_000
+_KEYS_PER_CALL: Final = 1_000
 _DRY_RUNS_IN_FLIGHT: Final = 25
-_REJECTIONS: Final = (
-    errors.FailedPrecondition,
-    errors.InvalidArgument,
-    errors.NotFound,
-    errors.PermissionDenied,
-    errors.ResourceExhausted,
-)
 
 Preview = Callable[[pb.PreviewScheduleRequest], Awaitable[pb.PreviewScheduleResponse]]
 Trigger = Callable[[pb.TriggerSchedulerRequest], Awaitable[pb.TriggerSchedulerResponse]]
@@ -189,33 +180,21 @@ async def with_inputs(
     if not scheduler.spec.after:
         return runs
     requests = [
-        pb.TriggerSchedulerRequest(name=scheduler.name, tick_at_ms=run_times.unix_ms(run.tick_at))
+        pb.TriggerSchedulerRequest(
+            name=scheduler.name, tick_at_ms=run_times.unix_ms(run.tick_at), dry_run=True
+        )
         for run in runs
     ]
+    responses = []
     try:
-        responses = [response async for response in dry_runs(trigger, requests)]
+        for batch in batched(requests, _DRY_RUNS_IN_FLIGHT, strict=False):
+            responses += await asyncio.gather(*map(trigger, batch))
     except errors.PermissionDenied:
         return runs
     return [
         replace(run, awaited_input=response.awaited_input)
         for run, response in zip(runs, responses, strict=True)
     ]
-
-
-async def dry_runs(
-    trigger: Trigger, requests: Iterable[pb.TriggerSchedulerRequest]
-) -> AsyncGenerator[pb.TriggerSchedulerResponse]:
-    """Send requests as dry runs, several at a time, and yield their responses in order.
-
-    The first request that fails raises its error, after the responses before it.
-    """
-    for batch in batched(requests, _DRY_RUNS_IN_FLIGHT, strict=False):
-        for request in batch:
-            request.dry_run = True
-        for outcome in await asyncio.gather(*map(trigger, batch), return_exceptions=True):
-            if isinstance(outcome, BaseException):
-                raise outcome
-            yield outcome
 
 
 async def _pages_around(
@@ -322,15 +301,12 @@ class Backfill:
         runs = [BackfillRun(run.tick_at) for run in planned]
         runs = await with_outcomes(admin.list_ticks, self._scheduler, runs)
         runs = await with_inputs(admin.trigger_scheduler, scheduler, runs)
-        indexes = [n for n, run in enumerate(runs) if run.earlier_outcome not in _WITHOUT_RUN]
-        checked = indexes[:_MAX_KEY_CHECKS]
-        responses = dry_runs(admin.trigger_scheduler, [self.request(runs[n]) for n in checked])
-        with suppress(*_REJECTIONS):  # The backfill itself reports these.
-            async with aclosing(responses):
-                for index in checked:
-                    response = await anext(responses)
-                    runs[index] = replace(runs[index], existing=response.existing)
-        return runs
+        keys = [self._key(run) for run in runs]
+        used = set[str]()
+        for batch in batched(keys, _KEYS_PER_CALL, strict=False):
+            request = pb.ListTicksRequest(name=self._scheduler, page_size=1, run_keys=batch)
+            used.update((await admin.list_ticks(request)).used_run_keys)
+        return [replace(run, existing=key in used) for run, key in zip(runs, keys, strict=True)]
 
     async def start_as_shown(
         self, admin: Admin, run: BackfillRun, shown: frozenset[str]
@@ -362,15 +338,19 @@ class Backfill:
 
     def request(self, run: BackfillRun) -> pb.TriggerSchedulerRequest:
         """Return the request that starts a run, or finds it if an earlier backfill started it."""
-        tick_ms = run_times.unix_ms(run.tick_at)
-        # The broker finds a scheduler's latest manual runs by sorting their run keys, so the key
-        # must start with the time.
-        key = f"{time_text.iso(tick_ms)}/backfill/{self._run_key}"
         # If the plan names a missing input, a person has seen and confirmed that.
         is_forced = self._force or bool(run.awaited_input)
         return pb.TriggerSchedulerRequest(
-            name=self._scheduler, run_key=key, tick_at_ms=tick_ms, strict=not is_forced
+            name=self._scheduler,
+            run_key=self._key(run),
+            tick_at_ms=run_times.unix_ms(run.tick_at),
+            strict=not is_forced,
         )
+
+    def _key(self, run: BackfillRun) -> str:
+        # The broker finds a scheduler's latest manual runs by sorting their run keys, so the key
+        # must start with the time.
+        return f"{time_text.iso(run_times.unix_ms(run.tick_at))}/backfill/{self._run_key}"
 
 
 async def _finish(run: BackfillRun, wait: Wait) -> BackfillRun:

@@ -897,6 +897,16 @@ class TickRow(Struct, gc=False):
     cause: int | None
 
 
+class TriggerRow(Struct, gc=False):
+    """A result of `get_triggers`."""
+
+    run_key: str
+    job_id: int
+    job_created_ms: int
+    at_ms: int
+    is_flow: int
+
+
 class UnfinishedNodeRow(Struct, gc=False):
     """A result of `unfinished_nodes_of_flow`."""
 
@@ -4552,9 +4562,9 @@ def end_delays(db: Database, rows: Sequence[int], expect: int | None = None) -> 
     db.run_each("end_delays", rows, expect=expect)
 
 
-def get_trigger(db: Database, scheduler_id: int, run_key: str) -> list[tuple[int, int, int, int]]:
-    """Get the run that was triggered with a run key."""
-    return db.run("get_trigger", scheduler_id, run_key)
+def get_triggers(db: Database, rows: Sequence[str], scheduler_id: int) -> list[TriggerRow]:
+    """Get the runs that were triggered with these run keys."""
+    return [*starmap(TriggerRow, db.run_each("get_triggers", rows, scheduler_id))]
 
 
 def put_trigger(

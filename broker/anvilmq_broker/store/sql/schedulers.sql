@@ -168,10 +168,13 @@ AND (t.open_runs > 0 OR (t.outcome = 4 AND t.cause IS NOT NULL));
 -- each: id int
 UPDATE tick_runs SET delay_ms = 0 WHERE job_id IN (SELECT :id FROM rows);
 
--- name: get_trigger
--- Get the run that was triggered with a run key.
--- params: scheduler_id int, run_key text
-SELECT job_id, job_created_ms, at_ms, is_flow FROM triggers WHERE scheduler_id = :scheduler_id AND run_key = :run_key;
+-- name: get_triggers
+-- Get the runs that were triggered with these run keys.
+-- params: scheduler_id int
+-- each: run_key text
+-- returns: TriggerRow
+SELECT t.run_key, t.job_id, t.job_created_ms, t.at_ms, t.is_flow
+FROM rows CROSS JOIN triggers AS t ON t.scheduler_id = :scheduler_id AND t.run_key = :run_key;
 
 -- name: put_trigger
 -- Record the run for a run key, replacing an expired record.

@@ -1,9 +1,11 @@
 """The `schedule backfill` command."""
 
 import signal
+from datetime import UTC, datetime
 
 import pytest
 
+from anvilmq_common import time_text
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_WAITING
 from tests.support.rules import rule
 
@@ -136,6 +138,27 @@ def test_history_and_a_later_preview_show_the_outcomes(shell, broker, complete):
     assert [row.split()[-2] for row in preview.lines[1:]] == ["existing"] * 3
     preview = shell.run(f"{COMMAND} --dry-run --run-key again")
     assert "2 of these times already completed" in preview.err
+
+
+@pytest.mark.slow
+def test_preview_finds_each_of_over_a_thousand_earlier_runs_without_a_call_for_each(shell, broker):
+    spec = {"schedule": {"cron": "* * * * *"}, "job": JOB}
+    broker.call("UpsertScheduler", scheduler={"name": "often", "spec": spec})
+    start_ms = int(datetime(2025, 3, 29, tzinfo=UTC).timestamp()) * 1_000
+    for minute in range(1_001):
+        tick_ms = start_ms + minute * 60_000
+        key = f"{time_text.iso(tick_ms)}/backfill/"
+        broker.call("TriggerScheduler", name="often", tick_at_ms=tick_ms, run_key=key)
+    triggers = []
+    broker.before("TriggerScheduler", lambda: triggers.append(1))
+
+    preview = shell.run(
+        "schedule backfill often --from 2025-03-29 --to 2025-03-29T16:45Z --dry-run -o json"
+    )
+
+    existing = [run.get("existing", False) for run in preview.json["items"]]
+    assert existing == [True] * 1_001 + [False] * 4
+    assert triggers == []
 
 
 @rule("6.17")
