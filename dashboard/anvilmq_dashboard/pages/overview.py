@@ -5,16 +5,23 @@ from typing import Final
 from starlette.responses import Response
 
 from anvilmq_dashboard.pages import lookups
-from anvilmq_dashboard.presentation import health, problem_rows
+from anvilmq_dashboard.presentation import health, problem_rows, queue_totals
 from anvilmq_dashboard.web.context import Context
 from anvilmq_monitoring import undone_ticks
 from anvilmq_monitoring.problems import listing, snapshot
-from anvilmq_monitoring.problems.model import SubjectType
+from anvilmq_monitoring.problems.model import Kind
 
 _SHOWN_QUEUES: Final = 12
 _DESCRIBED_PROBLEMS: Final = 15
 _NAMED_PROBLEMS: Final = 30
 """The number of further problems that get only a link."""
+_KINDS_WITH_EVIDENCE: Final = (
+    Kind.ATTEMPTS_FAILING,
+    Kind.RETRYING,
+    Kind.FAILED_JOBS,
+    Kind.GROUP_HALTED,
+)
+"""The problems of a queue whose rows quote a job's error."""
 
 
 async def show(context: Context) -> Response:
@@ -22,7 +29,7 @@ async def show(context: Context) -> Response:
     problems = listing.find(state)
     described = problems[:_DESCRIBED_PROBLEMS]
     others = problems[_DESCRIBED_PROBLEMS:]
-    names = {one.name for one in described if one.subject_type is SubjectType.QUEUE}
+    names = {one.name for one in described if one.kind in _KINDS_WITH_EVIDENCE}
     reports, activity, worker_count = await lookups.load_details(
         context, [queue for queue in state.queues if queue.queue in names], state.queues
     )
@@ -33,7 +40,8 @@ async def show(context: Context) -> Response:
     ]
     return context.render(
         "overview.html",
-        all_queues=state.queues,
+        queue_count=len(state.queues),
+        totals=queue_totals.of(state.queues),
         queues=sorted(state.queues, key=health.urgency, reverse=True)[:_SHOWN_QUEUES],
         worker_count=worker_count,
         rows=problem_rows.of(described),

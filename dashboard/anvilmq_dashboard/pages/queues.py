@@ -4,7 +4,7 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq_dashboard.pages import lookups
-from anvilmq_dashboard.presentation import problem_rows
+from anvilmq_dashboard.presentation import problem_rows, queue_totals
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_monitoring import health
@@ -39,6 +39,7 @@ async def show(context: Context) -> Response:
     return context.render(
         "queue.html",
         queue=queue,
+        totals=queue_totals.of([queue]),
         rows=problem_rows.of(problems),
         reports={queue.queue: report},
         activity=activity,
