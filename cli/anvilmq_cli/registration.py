@@ -77,6 +77,7 @@ Decode = Annotated[
 ]
 
 
+_MAX_QUOTED_LENGTH: Final = 100
 _OUTPUT: Final = {"output": Output, "decode": Decode}
 _CONNECTION: Final = {
     "url": Url,
@@ -256,6 +257,11 @@ def run_command(
         code = _run(command, cli, job_ids.resolve(values, find_flow))
     except exits.UsageError as problem:
         terminal.error(f"error: {problem}")
+        return exits.USAGE
+    except UnicodeEncodeError as error:
+        # Payloads and paths can hold any bytes, so the arguments are not checked in advance.
+        text = ascii(error.object[:_MAX_QUOTED_LENGTH]).replace("\\udc", "\\x")
+        terminal.error(f"error: {text} is not valid UTF-8; pass it in that encoding")
         return exits.USAGE
     except (MissingExtra, UnsupportedPlatform) as error:
         terminal.error(f"error: {error}")

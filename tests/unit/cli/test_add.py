@@ -167,3 +167,23 @@ def test_wait_exits_with_1_if_the_job_fails(shell, broker):
     result = shell.run("add mail send --wait --max-attempts 1")
     assert result[:2] == (1, "")
     assert "ValueError: no such image" in result.err
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "add q caf\udce9",
+        "add caf\udce9 name",
+        "add q name --group-id caf\udce9",
+        "job list --queue caf\udce9",
+        "job list --search caf\udce9",
+        "job get caf\udce9",
+        "queue pause caf\udce9",
+        "schedule get caf\udce9",
+    ],
+)
+def test_argument_that_is_not_utf8_gets_one_error(shell, broker, arguments):
+    result = shell.run(arguments)
+
+    assert (result.code, broker.jobs()) == (2, [])
+    assert result.err == "error: 'caf\\xe9' is not valid UTF-8; pass it in that encoding\n"
