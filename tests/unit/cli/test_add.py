@@ -174,7 +174,6 @@ def test_wait_exits_with_1_if_the_job_fails(shell, broker):
     [
         "add q caf\udce9",
         "add caf\udce9 name",
-        "add q name --group-id caf\udce9",
         "job list --queue caf\udce9",
         "job list --search caf\udce9",
         "job get caf\udce9",
