@@ -323,13 +323,13 @@ class Engine:
         except _REPEATABLE_ERRORS as error:
             self.memory.undo(iteration)
             self._long_calls.undo()
-            if iteration.is_optimistic and not isinstance(error, errors.StorageFull):
-                # The same commands run again, so the schedulers that they fire stay as they are.
+            if isinstance(error, errors.StorageFull):
+                self.memory.scheduler.undo(self._time.now_ms())
+                return False
+            # The same commands run again, so the schedulers that they fire stay as they are.
+            if iteration.is_optimistic:
                 iteration.is_optimistic = False
                 return self._try_transact(iteration, [iteration.items])
-            self.memory.scheduler.undo(self._time.now_ms())
-            if isinstance(error, errors.StorageFull):
-                return False
             if iteration.is_replay:
                 raise
             # Savepoints are too expensive for every claim, so only a second try finds the job at

@@ -9,6 +9,7 @@ from anvilmq_broker.domain.errors import StorageIO
 from anvilmq_broker.domain.flows import cleanup, step_rules
 from anvilmq_broker.domain.jobs import execution, lifecycle, policies
 from anvilmq_broker.domain.messages.attempts import Claim
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.messages.workers import HandlerLimits, Pool
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.state import FinishReason, State
@@ -255,6 +256,23 @@ async def test_error_in_a_claim_fails_only_its_job(
         logged_subjects(logs)[-1]
         == f"job {ids.encode(damaged.created_ms, damaged.number)} in queue {QUEUE}"
     )
+
+
+@pytest.mark.parametrize("is_constraint", [True, False])
+async def test_error_in_a_claim_makes_no_scheduler_miss_or_repeat_a_tick(
+    lab, damage, monkeypatch, is_constraint
+):
+    violate_a_constraint(monkeypatch) if is_constraint else damage(job_rows, "to_delivery")
+    async with lab.open() as rig:
+        spec = SchedulerSpec(every_ms=1_000, job=new_job(name="tick"))
+        await rig.send(UpsertScheduler("often", spec))
+        worker = await rig.working()
+        for _ in range(8):
+            await rig.add(new_job(name="damaged", delay_ms=500))
+            await rig.engine.advance(500)
+
+        assert rig.metric("anvilmq_internal_errors_total") >= 8
+        assert [one.name for one in worker.deliveries] == ["tick"] * 4
 
 
 async def work_with_limits(rig, *names):
