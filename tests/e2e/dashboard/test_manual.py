@@ -89,7 +89,7 @@ async def test_no_page_overflows_and_tables_scroll_only_on_a_phone(browser, buil
             for width in (1_300, 390):
                 await page.set_viewport_size({"width": width, "height": 800})
                 size = await page.evaluate(MEASURE)
-                is_wide = size["wide"] and width > 390
+                is_wide = size["wide"] and (width > 390 or path.name == "resources.html")
                 if size["page"] or size["unboxed"] or size["outside"] or is_wide:
                     problems.append((path.name, width, size))
     assert problems == []
