@@ -213,11 +213,18 @@ class DevBroker:
         if dashboard_url:
             self._cli.terminal.out(f"dashboard {dashboard_url}")
         self._cli.terminal.flush()
-        suggestion = None if manifests is None else manifests.suggested_command()
         self._cli.terminal.note(
             "Press Ctrl-C to stop. In another shell, try:\n"
-            f"  anvilmq --url {self._address} {suggestion or 'add demo hello'}"
+            f"  anvilmq --url {self._address} {self._suggested_command(manifests)}"
         )
+
+    def _suggested_command(self, manifests: DevManifests | None) -> str:
+        if manifests is not None and (command := manifests.suggested_command()):
+            return command
+        if self._app is not None:
+            # The app has no handler for a sample job, which would wait forever.
+            return "worker list"
+        return "add demo hello"
 
     def _exit_code(self, name: str, process: Process) -> int:
         if self._signalled.is_set() or process.returncode is None:

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import httpx
+import pytest
 
 from anvilmq import Anvil
 from anvilmq_cli.connections import Connection, open_admin
@@ -30,6 +31,16 @@ def test_broker_and_worker_run_until_ctrl_c(tmp_path: Path) -> None:
         assert stopped.code == 0, stopped
     assert not directory.exists()
     assert commands.run("job", "list").code == 5
+
+
+@pytest.mark.parametrize(
+    ("flags", "suggestion"), [((), "add demo hello"), (("--app", "shop:app"), "worker list")]
+)
+def test_banner_suggests_a_sample_job_only_without_an_app(tmp_path, flags, suggestion):
+    running, banner = start_dev(Commands("", tmp_path), *flags)
+    with running:
+        stopped = running.stop(signal.SIGINT)
+    assert f"  anvilmq --url {banner['broker']} {suggestion}\n" in stopped.err
 
 
 def test_reload_survives_a_syntax_error_and_keeps_jobs(tmp_path):
