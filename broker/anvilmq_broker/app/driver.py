@@ -1,4 +1,4 @@
-"""Finds out which database driver the engine will use, for the broker's first log line."""
+"""Finds out which database driver the engine will use, for the `broker_starting` log event."""
 
 import asyncio
 import sys
