@@ -21,6 +21,7 @@ from tests.unit.conformance.schedules.billing import NOT_RUN, Billing, at
 from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, Schedules
 
 SEEDS = range(int(os.environ.get("ANVILMQ_TEST_DATE_SEEDS", "200")))
+SEEDS_PER_TEST = 200
 TIMES = ["0 0 * * *", "0 2 * * *", "0 12 * * *", "30 22 * * *"]
 ZONES = ["", "", "Europe/Paris", "America/New_York", "Asia/Tokyo"]
 """No two of these times and zones put different dates at the same instant (rule 6.19)."""
@@ -79,8 +80,9 @@ def is_each_date_once(days):
 
 
 @pytest.mark.parametrize("zones", [[""], ZONES], ids=["hours", "zones"])
-def test_each_date_is_billed_once_after_a_repair(zones):
-    for seed in SEEDS:
+@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
+def test_each_date_is_billed_once_after_a_repair(zones, first):
+    for seed in SEEDS[first : first + SEEDS_PER_TEST]:
         days = billed_days(seed, zones)
         assert is_each_date_once(days), f"seed {seed} billed {days}"
 
