@@ -182,9 +182,9 @@ class _Run:
             decided = self._store.send(DecideApproval(flow, name, action.kind == "approve"))
             return self.work(is_refused=isinstance(decided, Rejection))
         if action.kind == "filter":
-            command = BulkBatch(
-                BulkAction.RETRY, JobFilter(states=[State.FAILED], error=action.subject)
-            )
+            # Two waits can add up to seven days, after which a filter has to ask for old failures.
+            failed = JobFilter(states=[State.FAILED], error=action.subject)
+            command = BulkBatch(BulkAction.RETRY, failed, include_old=True)
             planned, is_refused = self._retry_by_filter(replace(command, dry_run=True))
             retried, _ = self._retry_by_filter(command)
             assert retried == planned, f"the dry run counted {planned} jobs instead of {retried}"
