@@ -11,7 +11,7 @@ from anvilmq import errors
 
 SOCKET_CLOSED: Final = "Socket closed"
 WRITE_FAILED: Final = "Internal error from Core"
-"""What grpcio reports instead of the status of a stream that ends during a write."""
+"""The error that grpcio reports instead of the status if a stream ends during a write."""
 _TOO_LARGE_FOR_PROXY: Final = re.compile(r"status\D{1,8}413\b")
 _NO_ROUTE_IN_PROXY: Final = re.compile(r"status\D{1,8}404\b")
 _RESET_BY_PROXY: Final = "RST_STREAM with error code 2)"
