@@ -140,7 +140,6 @@ def test_history_and_a_later_preview_show_the_outcomes(shell, broker, complete):
     assert "2 of these times already completed" in preview.err
 
 
-@pytest.mark.slow
 def test_preview_finds_each_of_over_a_thousand_earlier_runs_without_a_call_for_each(shell, broker):
     spec = {"schedule": {"cron": "* * * * *"}, "job": JOB}
     broker.call("UpsertScheduler", scheduler={"name": "often", "spec": spec})
